@@ -25,7 +25,7 @@ console() {
     command -v chromium >/dev/null || need_debian chromium fonts-dejavu-core
     need_pip playwright playwright==1.66.1
     build_programs
-    "$TOOLS/playwright/bin/python" crates/server/tests/console/test "$PROGRAMS/aryavarth-server"
+    "$TOOLS/playwright/bin/python" crates/server/server/tests/console/test "$PROGRAMS/aryavarth-server"
 }
 
 need_s3() {
@@ -52,5 +52,5 @@ backups() {
     need_programs python3
     need_s3
     build_programs
-    crates/server/tests/s3/test "$PROGRAMS"
+    crates/server/server/tests/s3/test "$PROGRAMS"
 }

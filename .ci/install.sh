@@ -126,13 +126,13 @@ need_version() {
     [[ $("$1" --version) == *" v=$2."* ]] || cannot_run "$1 is not of version $2"
 }
 
-# It is then in applications/target/node/node_modules.
+# It is then in tests/applications/target/node/node_modules.
 need_bullmq() {
     need_programs python3 node:nodejs npm
-    try_install applications/run --install bullmq || cannot_run "BullMQ cannot be installed"
+    try_install tests/applications/run --install bullmq || cannot_run "BullMQ cannot be installed"
 }
 
-# The gems of applications/ruby/gems.txt, in the same versions.
+# The gems of tests/applications/ruby/gems.txt, in the same versions.
 need_sidekiq() {
     need_debian ruby ruby-sidekiq ruby-redis-namespace
 }

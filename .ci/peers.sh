@@ -6,14 +6,14 @@ comparison() {
     need_redis_releases
     build_programs
     # Always the same sequences, as many as fit into a minute.
-    PATH=$REDIS_7_0:$PATH crates/server/tests/redis/compare.py --server "$PROGRAMS/aryavarth-server" --first 1 --minutes 1
+    PATH=$REDIS_7_0:$PATH crates/server/server/tests/redis/compare.py --server "$PROGRAMS/aryavarth-server" --first 1 --minutes 1
 }
 
 # The list behind docs/compatibility.md has the commands of the real servers.
 peer_commands() {
     need_programs python3
     need_redis_releases
-    crates/server/tests/redis/peer_commands.py "Redis 8.8=$REDIS_8_8/redis-server" "Valkey 9.1=$VALKEY_9_1/valkey-server"
+    crates/server/server/tests/redis/peer_commands.py "Redis 8.8=$REDIS_8_8/redis-server" "Valkey 9.1=$VALKEY_9_1/valkey-server"
 }
 
 run_lifecycle() {
@@ -29,7 +29,7 @@ lifecycle() {
     run_lifecycle --setting topology=sharded --seeds 20..24 --length 4 --jobs 2
     run_lifecycle --event follow-dying-source,follow-itself,restart-while-following --seeds 0..4 --length 3 --jobs 2
     run_lifecycle --event compress,kill,backup-server,be-followed,export-rdb --seeds 0..2 --length 4 --jobs 2
-    run_lifecycle --replay crates/lifecycle/scripts/*.txt
+    run_lifecycle --replay tests/lifecycle/scripts/*.txt
     run_lifecycle --event be-resumed --setting topology=replicated,changes-keep=yes --seeds 0..2 --length 1 --jobs 2
     run_lifecycle --event remove-index-files,corrupt-index-files,put-back-index-files,fill-index-disk,lose-log-below-index --setting topology=single,backup-to=no --seeds 0..2 --length 5 --jobs 2
     run_lifecycle --event snapshot-below-index,put-back-index-files --setting topology=replicated --seeds 0..1 --length 2
@@ -43,14 +43,14 @@ lifecycle() {
 
 # The runs mostly wait for replicas and Sentinels, so many overlap.
 procedures() {
-    run_lifecycle --procedures --jobs 8 --replay crates/lifecycle/procedures/*.txt
+    run_lifecycle --procedures --jobs 8 --replay tests/lifecycle/procedures/*.txt
     run_lifecycle --procedures --jobs 8 --seeds 0..12 --length 4
 }
 
 more_procedures() {
     local model
     for model in valkey-9.1 redis-7.0; do
-        run_lifecycle --procedures --jobs 8 --setting "model=$model" --replay crates/lifecycle/procedures/*.txt
+        run_lifecycle --procedures --jobs 8 --setting "model=$model" --replay tests/lifecycle/procedures/*.txt
     done
     build_optimised
     run_lifecycle --procedures --jobs 8 --programs "$TARGET/release" --seeds 12..300 --length 6
@@ -73,7 +73,7 @@ planted_panics() {
         grep -q 'logged a panic.*planted panic' "$SCRATCH/report" || fail "$(cat "$SCRATCH/report")"
     done
     need_programs python3
-    crates/testkit/python/test "$PROGRAMS/aryavarth-server"
+    tests/testkit/python/test "$PROGRAMS/aryavarth-server"
 }
 
 # Neither Debian nor conda-forge has the modules of Redis. This copy is a third party's, so it is pinned, and runs without privileges.
@@ -105,7 +105,7 @@ search_comparison() {
     need_programs python3
     need_redis_modules
     build_programs
-    without_privileges crates/server/tests/redis/compare_search.py --server "$PROGRAMS/aryavarth-server" \
+    without_privileges crates/server/server/tests/redis/compare_search.py --server "$PROGRAMS/aryavarth-server" \
         --redis "$REDIS_8_8/redis-server" --module "$MODULES/redisearch.so" --module "$MODULES/rejson.so"
 }
 
@@ -124,9 +124,9 @@ need_languages() {
 
 # Installs the packages of the applications that the arguments select, and runs them.
 run_applications() {
-    try_install applications/run --install "$@" || cannot_run "the packages of the applications cannot be installed"
+    try_install tests/applications/run --install "$@" || cannot_run "the packages of the applications cannot be installed"
     build_programs
-    applications/run --program "$PROGRAMS/aryavarth-server" "$@"
+    tests/applications/run --program "$PROGRAMS/aryavarth-server" "$@"
 }
 
 # The most used job queues, sessions and clients of each language.
@@ -190,8 +190,8 @@ run_package_tests() {
     need_namespaces
     need_redis_releases
     build_programs
-    try_install applications/package-tests "$1" --install || cannot_run "the tests of $1 cannot be installed"
-    applications/package-tests "$1" --program "$PROGRAMS/aryavarth-server" --redis "$REDIS_8_8/redis-server"
+    try_install tests/applications/package-tests "$1" --install || cannot_run "the tests of $1 cannot be installed"
+    tests/applications/package-tests "$1" --program "$PROGRAMS/aryavarth-server" --redis "$REDIS_8_8/redis-server"
 }
 
 redis_py_tests() {
@@ -226,13 +226,13 @@ cluster_clients() {
     need_languages
     need_debian ruby-redis
     build_programs
-    applications/cluster-clients "$PROGRAMS/aryavarth-server"
+    tests/applications/cluster-clients "$PROGRAMS/aryavarth-server"
 }
 
 role_clients() {
     need_programs python3
     build_programs
-    applications/role-clients "$PROGRAMS/aryavarth-server"
+    tests/applications/role-clients "$PROGRAMS/aryavarth-server"
 }
 
 real_sentinels() {
@@ -241,6 +241,6 @@ real_sentinels() {
     build_programs
     local sentinel
     for sentinel in "$REDIS_8_8/redis-server" "$VALKEY_9_1/valkey-server"; do
-        applications/real-sentinels "$sentinel" "$PROGRAMS/aryavarth-server"
+        tests/applications/real-sentinels "$sentinel" "$PROGRAMS/aryavarth-server"
     done
 }

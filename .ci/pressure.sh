@@ -1,4 +1,4 @@
-# Steps with a replicated server whose nodes have 256 MB each: see crates/bench/pressure/README.md.
+# Steps with a replicated server whose nodes have 256 MB each: see bench/pressure/README.md.
 
 # under_pressure SCENARIO [OPTION…]: its samples and their plot stay beside the logs.
 under_pressure() {
@@ -6,7 +6,7 @@ under_pressure() {
     [[ $(id -u) == 0 && -w /sys/fs/cgroup ]] || cannot_run "this user may not create control groups"
     build_optimised
     # The temporary directory may be in memory.
-    crates/bench/pressure/soak.py "$1" "$TARGET/release" --dir "$TARGET" --out "$LOGS/$1" "${@:2}"
+    bench/pressure/soak.py "$1" "$TARGET/release" --dir "$TARGET" --out "$LOGS/$1" "${@:2}"
 }
 
 million_documents() {
@@ -15,5 +15,5 @@ million_documents() {
 
 jobs_under_faults() {
     need_bullmq
-    NODE_PATH=$ROOT/applications/target/node/node_modules under_pressure faults --seconds "${SOAK_SECONDS:-3600}"
+    NODE_PATH=$ROOT/tests/applications/target/node/node_modules under_pressure faults --seconds "${SOAK_SECONDS:-3600}"
 }

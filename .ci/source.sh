@@ -1,6 +1,6 @@
 # Steps that read the source and the documentation.
 
-GENERATE=crates/replication/proto/generate/Cargo.toml
+GENERATE=crates/cluster/replication/proto/generate/Cargo.toml
 
 runner() {
     need_programs git
@@ -10,9 +10,9 @@ runner() {
 formatting() {
     need_component fmt rustfmt
     cargo fmt --all --check
-    cargo fmt --manifest-path crates/bench/Cargo.toml --check
-    cargo fmt --manifest-path crates/bench/cluster/Cargo.toml --check
-    cargo fmt --manifest-path fuzz/Cargo.toml --check
+    cargo fmt --manifest-path bench/Cargo.toml --check
+    cargo fmt --manifest-path bench/cluster/Cargo.toml --check
+    cargo fmt --manifest-path tests/fuzz/Cargo.toml --check
     cargo fmt --manifest-path "$GENERATE" --check
 }
 
@@ -21,7 +21,7 @@ generated_code() {
     local generated=aryavarth.peer.v1.rs
     mkdir "$SCRATCH/proto"
     CARGO_TARGET_DIR=$TARGET/generate cargo run --locked --manifest-path "$GENERATE" -- "$SCRATCH/proto"
-    diff "crates/replication/proto/$generated" "$SCRATCH/proto/$generated" ||
+    diff "crates/cluster/replication/proto/$generated" "$SCRATCH/proto/$generated" ||
         fail "$generated is not what peer.proto gives; write it again: cargo run --manifest-path $GENERATE"
 }
 
@@ -44,7 +44,7 @@ book() {
     PATH=$TOOLS/mdbook/bin:$PATH docs/tools/book "$SCRATCH/book"
 }
 
-# The rules of these four steps are in crates/xtask/src/rules.rs.
+# The rules of these four steps are in xtask/src/rules.rs.
 layout() {
     xtask layout
 }
@@ -56,7 +56,7 @@ plain_words() {
 pages() {
     xtask pages
     need_programs python3
-    crates/bench/run --check
+    bench/run --check
 }
 
 ignored_tests() {

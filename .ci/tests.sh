@@ -42,10 +42,10 @@ run_built() {
     local crate=$1 name=$2 program
     shift 2
     program=$(cargo test --workspace --no-run --message-format json |
-        grep -F "\"manifest_path\":\"$ROOT/crates/$crate/Cargo.toml\"" |
+        grep -F "\"manifest_path\":\"$ROOT/$crate/Cargo.toml\"" |
         sed -nE "s/.*\"kind\":\[\"(test|lib)\"\].*\"name\":\"$name\".*\"executable\":\"([^\"]+)\".*/\2/p")
-    [[ -n $program ]] || fail "crates/$crate has no test program $name"
-    (cd "crates/$crate" && "$program" "$@")
+    [[ -n $program ]] || fail "$crate has no test program $name"
+    (cd "$crate" && "$program" "$@")
 }
 
 # marked_tests REASON [OPTION…]: runs all tests that are ignored for a reason that begins so. Cargo gets the options.
@@ -98,7 +98,7 @@ hundred_nodes() {
 
 # Goals for time and memory. The machine can only add to a delay, so the best of three runs counts.
 goals() {
-    must_test run_built engine aryavarth --ignored bytes_of_resident_memory
+    must_test run_built crates/engine aryavarth --ignored bytes_of_resident_memory
     build_optimised
     local filter
     for filter in hostile:: delay_no_client unread_messages largest_arguments; do
@@ -106,7 +106,7 @@ goals() {
     done
 }
 
-# Repeats tests only if each failure is a missed goal: see crates/testkit/src/delay.rs.
+# Repeats tests only if each failure is a missed goal: see tests/testkit/src/delay.rs.
 best_of_three() {
     local attempt missed
     for attempt in 1 2 3; do
@@ -126,47 +126,47 @@ interleavings() {
 }
 
 exhaustive_crashes() {
-    ARYAVARTH_EXHAUSTIVE=1 must_test run_built engine simulated crash::
+    ARYAVARTH_EXHAUSTIVE=1 must_test run_built crates/engine simulated crash::
     ARYAVARTH_EXHAUSTIVE=1 marked_tests 'exhaustive;'
-    ARYAVARTH_EXHAUSTIVE=1 must_test run_built cli command_line survives_kill_9
+    ARYAVARTH_EXHAUSTIVE=1 must_test run_built crates/tools/cli command_line survives_kill_9
 }
 
 # Only tests without threads, on the simulated disk: their result does not depend on time.
 exhaustive_corruption() {
-    ARYAVARTH_EXHAUSTIVE=1 must_test run_built engine simulated corruption::
-    ARYAVARTH_EXHAUSTIVE=1 must_test run_built engine simulated replicated::
-    ARYAVARTH_EXHAUSTIVE=1 must_test run_built engine aryavarth random_steps
+    ARYAVARTH_EXHAUSTIVE=1 must_test run_built crates/engine simulated corruption::
+    ARYAVARTH_EXHAUSTIVE=1 must_test run_built crates/engine simulated replicated::
+    ARYAVARTH_EXHAUSTIVE=1 must_test run_built crates/engine aryavarth random_steps
 }
 
 exhaustive_ordered() {
     # The same promises for an ordered keyspace. Keys of KVS1 always come into the default one.
-    ARYAVARTH_KEYSPACE=ordered must_test run_built engine simulated crash:: --skip kvs1
-    ARYAVARTH_KEYSPACE=ordered must_test run_built engine simulated --ignored crash::writes_ crash::blind_writes_
-    ARYAVARTH_KEYSPACE=ordered must_test run_built engine simulated corruption::
-    ARYAVARTH_KEYSPACE=ordered must_test run_built engine simulated faults:: --include-ignored
+    ARYAVARTH_KEYSPACE=ordered must_test run_built crates/engine simulated crash:: --skip kvs1
+    ARYAVARTH_KEYSPACE=ordered must_test run_built crates/engine simulated --ignored crash::writes_ crash::blind_writes_
+    ARYAVARTH_KEYSPACE=ordered must_test run_built crates/engine simulated corruption::
+    ARYAVARTH_KEYSPACE=ordered must_test run_built crates/engine simulated faults:: --include-ignored
 }
 
 exhaustive_compressed() {
     # The same promises when compaction compresses values.
-    ARYAVARTH_COMPRESSION=always must_test run_built engine simulated crash:: --include-ignored --skip writes_
-    ARYAVARTH_COMPRESSION=always must_test run_built engine simulated faults:: --include-ignored
+    ARYAVARTH_COMPRESSION=always must_test run_built crates/engine simulated crash:: --include-ignored --skip writes_
+    ARYAVARTH_COMPRESSION=always must_test run_built crates/engine simulated faults:: --include-ignored
 }
 
 exhaustive_faults() {
     # Crashes of the server at every call; the step "tests" has tried only some of the calls.
-    ARYAVARTH_EXHAUSTIVE=1 must_test run_built server faults crash:: divided:: scripts::
+    ARYAVARTH_EXHAUSTIVE=1 must_test run_built crates/server/server faults crash:: divided:: scripts::
 }
 
 # Whole nodes under seeds. A failing one prints the command that replays it.
 simulation() {
     build_programs
-    # The tests run seed 0. 64 is CLEAN_SEEDS in crates/sim/tests/simulation.rs.
+    # The tests run seed 0. 64 is CLEAN_SEEDS in tests/sim/tests/simulation.rs.
     "$PROGRAMS/aryavarth-sim" --seeds 1..64
     "$PROGRAMS/aryavarth-sim" --seeds 1000005..1000015 # a replicated server
     "$PROGRAMS/aryavarth-sim" --seeds 2000001..2000009 # logs that exceed the memory
     "$PROGRAMS/aryavarth-sim" --seeds 3000000..3000004 # both
-    # Raft alone. 10,000 is BOUND in crates/raft/src/seeds/mod.rs.
-    SEEDS=10000 must_test run_built raft aryavarth_raft no_seed_breaks_a_guarantee
+    # Raft alone. 10,000 is BOUND in crates/cluster/raft/src/seeds/mod.rs.
+    SEEDS=10000 must_test run_built crates/cluster/raft aryavarth_raft no_seed_breaks_a_guarantee
 }
 
 # Coverage-guided. Without a sanitizer, a stable compiler is enough.
@@ -174,18 +174,18 @@ fuzzing() {
     need_programs c++:g++
     need_cargo_program cargo-fuzz 0.13.2
     export RUSTC_BOOTSTRAP=1
-    local target targets options=(--sanitizer none --debug-assertions --codegen-units 16 --target-dir "$TARGET/fuzz")
+    local target targets options=(--fuzz-dir tests/fuzz --sanitizer none --debug-assertions --codegen-units 16 --target-dir "$TARGET/fuzz")
     # The versions of the workspace, instead of the newest ones.
-    cp Cargo.lock fuzz/Cargo.lock
-    targets=$(cargo fuzz list)
+    cp Cargo.lock tests/fuzz/Cargo.lock
+    targets=$(cargo fuzz list --fuzz-dir tests/fuzz)
     [[ -n $targets ]] || fail "there is no fuzz target"
     cargo fuzz build "${options[@]}"
     for target in $targets; do
-        mkdir -p "fuzz/corpus/$target"
-        [[ ! -d fuzz/seeds/$target ]] || cp "fuzz/seeds/$target"/* "fuzz/corpus/$target"
+        mkdir -p "tests/fuzz/corpus/$target"
+        [[ ! -d tests/fuzz/seeds/$target ]] || cp "tests/fuzz/seeds/$target"/* "tests/fuzz/corpus/$target"
         # Of any length from the start: there is no time to come to long inputs step by step.
         cargo fuzz run "${options[@]}" "$target" -- -max_total_time="${FUZZ_SECONDS:-30}" -len_control=0 -max_len=1000 \
-            -dict=fuzz/numbers.dict -timeout=120 -print_final_stats=1
+            -dict=tests/fuzz/numbers.dict -timeout=120 -print_final_stats=1
     done
 }
 
@@ -195,23 +195,23 @@ fuzzed_servers() {
     build_programs
     # Before the allocator measured memory, seed 3 exceeded the limits by indexing, and seed 114 by an aggregation.
     # The check of copies deletes long values, so these seeds would no longer reach the same state with it.
-    fuzz/server/run --programs "$PROGRAMS" --seeds 3..4 --without-copies
-    fuzz/server/run --programs "$PROGRAMS" --seeds 114..115 --without-copies
-    fuzz/server/run --programs "$PROGRAMS" --seeds 19..20 --without-copies
+    tests/fuzz/server/run --programs "$PROGRAMS" --seeds 3..4 --without-copies
+    tests/fuzz/server/run --programs "$PROGRAMS" --seeds 114..115 --without-copies
+    tests/fuzz/server/run --programs "$PROGRAMS" --seeds 19..20 --without-copies
     # Before all formats had one validator, the first episode of each seed stored a key that no backup could restore.
-    fuzz/server/run --programs "$PROGRAMS" --seeds 1..3 --commands 1000
-    fuzz/server/run --programs "$PROGRAMS" --seeds 20..21 --commands 1000 --topology replicated
+    tests/fuzz/server/run --programs "$PROGRAMS" --seeds 1..3 --commands 1000
+    tests/fuzz/server/run --programs "$PROGRAMS" --seeds 20..21 --commands 1000 --topology replicated
     touch "$SCRATCH/planted"
-    if TMPDIR=$SCRATCH PLANTED_PANIC=$SCRATCH/planted fuzz/server/run --programs "$PROGRAMS" --seeds 0..1 >"$SCRATCH/report" 2>&1; then
+    if TMPDIR=$SCRATCH PLANTED_PANIC=$SCRATCH/planted tests/fuzz/server/run --programs "$PROGRAMS" --seeds 0..1 >"$SCRATCH/report" 2>&1; then
         fail "the fuzzer has missed a panic"
     fi
     grep -aq 'FAILED.*planted panic' "$SCRATCH/report" || fail "$(cat "$SCRATCH/report")"
-    TMPDIR=$SCRATCH PLANTED_LOSS=1 fuzz/server/run --programs "$PROGRAMS" --seeds 1..2 --commands 10 >"$SCRATCH/report" 2>&1 || true
+    TMPDIR=$SCRATCH PLANTED_LOSS=1 tests/fuzz/server/run --programs "$PROGRAMS" --seeds 1..2 --commands 10 >"$SCRATCH/report" 2>&1 || true
     grep -aq 'FAILED.*differs' "$SCRATCH/report" || fail "the fuzzer has missed a lost key: $(cat "$SCRATCH/report")"
 }
 
 fuzzed_servers_with_fresh_seeds() {
     need_programs python3
     build_optimised
-    fuzz/server/run --programs "$TARGET/release" --minutes 60 --topology single replicated single sharded --shrink-seconds 300
+    tests/fuzz/server/run --programs "$TARGET/release" --minutes 60 --topology single replicated single sharded --shrink-seconds 300
 }

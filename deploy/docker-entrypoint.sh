@@ -1,6 +1,6 @@
 #!/bin/sh
 # Entry point of the image. It behaves like those of the images of Redis and Valkey. It chooses the directory and the user;
-# the server reads all other variables (crates/settings/src/image).
+# the server reads all other variables (crates/server/settings/src/image).
 #
 #   no command, options, or FILE.conf   the server
 #   redis-server …, valkey-server …     the server with these options, also as `aryavarth serve …`

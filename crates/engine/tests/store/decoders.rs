@@ -1,4 +1,4 @@
-//! The fuzz targets with random bytes, in every run of the tests: the same code that `fuzz/` feeds, only
+//! The fuzz targets with random bytes, in every run of the tests: the same code that `tests/fuzz/` feeds, only
 //! less of it and without a guide.
 //!
 //! The bytes come from fixed seeds, so that a failure is there again the next time.

@@ -1,0 +1,40 @@
+//! The lower parts of a member, from which the higher ones are built.
+
+use std::sync::Arc;
+
+use aryavarth_replication::{EngineStore, Identity, Node};
+use aryavarth_topology::Usages;
+use parking_lot::Mutex;
+
+use crate::context::NodeContext;
+use crate::corruption::CorruptionReports;
+use crate::files::identity_file::IdentityFile;
+use crate::health::local::LocalHealth;
+use crate::knowledge::Knowledge;
+use crate::lifetime::Lifetime;
+use crate::meta_client::MetaClient;
+use crate::meta_group::MetaGroup;
+use crate::own_heartbeats::Heartbeats;
+use crate::peers::Peers;
+use crate::shared_clock::SharedClock;
+
+/// Only constructors take this. Each keeps the parts that it needs.
+pub(crate) struct Base {
+    pub context: NodeContext,
+    pub identity: Identity,
+    pub identity_file: Arc<Mutex<IdentityFile>>,
+    pub node: Arc<Node>,
+    /// The store as the Raft groups see it.
+    pub data: EngineStore,
+    pub lifetime: Arc<Lifetime>,
+    pub knowledge: Arc<Knowledge>,
+    pub peers: Arc<Peers>,
+    pub meta: Arc<MetaGroup>,
+    pub heartbeats: Arc<Heartbeats>,
+    pub meta_client: Arc<MetaClient>,
+    pub shared_clock: Arc<SharedClock>,
+    pub health: Arc<LocalHealth>,
+    pub corruption: Arc<CorruptionReports>,
+    /// The size and the load of the shards that this node leads.
+    pub usages: Arc<Mutex<Usages>>,
+}

@@ -1,0 +1,707 @@
+//! Assesses the cluster: which copies are missing, which shards are down, and what the operator can
+//! do.
+//!
+//! ```text
+//!  heartbeats of all nodes ─▶ a voter of the meta group ─ assess ─▶ summary ─▶ all nodes, with the next answers
+//!                                                                     ├─▶ CLUSTER INFO, /status
+//!                                                                     └─▶ CLUSTER STATUS, with all figures
+//! ```
+//!
+//! A pure function of the topology and the heartbeats, so that all commands agree.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use aryavarth_replication::{Activity, Timeout, Timing};
+use aryavarth_topology::{
+    MAX_VOTERS, META_GROUP, Mode, NodeId, NodeState, Reachability, Replicas, ShardId, Topology,
+    wanted,
+};
+
+use crate::messages::{Difference, Heartbeat, LeaderReport, SearchState};
+use crate::shared_clock::Offset;
+use crate::status::{
+    Condition, Copies, Diagnosis, Missing, MissingCopy, OutageReason, Problem, ShardOutage, Summary,
+};
+use crate::timeouts::FAILURE_TIMEOUT;
+
+/// A shard without a leader is reported after this time: an election takes less.
+const ELECTION: Timeout = Timeout::from_secs(2);
+/// Up to this many shards or links are listed.
+const MAX_NAMED: usize = 8;
+
+/// What to do about shards without a majority. Only the operator knows whether the data still exists.
+pub const LOST_MAJORITY_ADVICE: &str = "if too few of the missing nodes still have their data, run \
+    `aryavarth cluster recover` on a survivor (docs/recovery.md); otherwise start or reconnect them";
+
+/// The input of the assessment.
+pub(crate) struct Evidence<'n> {
+    pub topology: &'n Topology,
+    pub timing: Timing,
+    /// The last heartbeat of each node.
+    pub heartbeats: BTreeMap<NodeId, &'n Heartbeat>,
+    pub node_reachability: BTreeMap<NodeId, Reachability>,
+    /// Time since the last heartbeat of each node.
+    pub silent_for: BTreeMap<NodeId, Duration>,
+    /// How long shards have had no leader.
+    pub leaderless: BTreeMap<ShardId, Duration>,
+    /// The leader of each shard, and its report.
+    pub led: BTreeMap<ShardId, (NodeId, &'n LeaderReport)>,
+    /// Nodes whose new copy of a shard made no progress.
+    pub stalled: BTreeMap<NodeId, ShardId>,
+    /// The peer addresses of processes that claim to be a node, and are not accepted.
+    pub claimants: BTreeMap<NodeId, String>,
+}
+
+/// Why a follower could not replace another copy now, by the report of its leader, and by how long.
+pub(crate) fn missing_for_leader(
+    led: &LeaderReport,
+    node: NodeId,
+    timing: Timing,
+) -> Option<(Missing, Option<Duration>)> {
+    let span =
+        |millis: &BTreeMap<u64, u64>| millis.get(&node.0).copied().map(Duration::from_millis);
+    match span(&led.silence_ms).filter(|silent| *silent >= timing.of(FAILURE_TIMEOUT)) {
+        Some(silent) => Some((Missing::Silent, Some(silent))),
+        None if led.snapshots.contains_key(&node.0) => Some((Missing::CatchingUp, None)),
+        None => span(&led.behind_ms).map(|delay| (Missing::Behind, Some(delay))),
+    }
+}
+
+/// The nodes whose copies vote, but cannot replace another one yet.
+fn catching_up(copies: &Copies) -> impl Iterator<Item = u64> {
+    copies.missing.iter().filter(|copy| copy.reason.is_catching_up()).map(|copy| copy.node)
+}
+
+/// The nodes whose copies of data run, but cannot replace another one. A narrow link can make a copy
+/// silent, because its entries time out.
+fn nodes_behind(copies: &BTreeMap<ShardId, Copies>) -> BTreeSet<u64> {
+    let of_data = copies.iter().filter(|(shard, _)| **shard != META_GROUP);
+    let missing = of_data.flat_map(|(_, copies)| &copies.missing);
+    let running = missing.filter(|it| it.reason.is_catching_up() || it.reason == Missing::Silent);
+    running.map(|copy| copy.node).collect()
+}
+
+impl Evidence<'_> {
+    pub fn is_reachable(&self, node: NodeId) -> bool {
+        self.node_reachability.get(&node) == Some(&Reachability::Reachable)
+    }
+
+    pub fn copies(&self, shard: ShardId, group: &Replicas) -> Copies {
+        let led = self.led.get(&shard);
+        // During a move, the group is ahead of the topology.
+        let voters: BTreeSet<NodeId> = match led {
+            Some((_, led)) => led.voters.iter().copied().map(NodeId).collect(),
+            None => group.voters.clone(),
+        };
+        let mut copies = Copies { wanted: self.wanted(shard, &voters), ..Copies::default() };
+        for &node in &voters {
+            match self.missing(shard, node) {
+                None => copies.live.push(node.0),
+                Some(missing) => copies.missing.push(missing),
+            }
+        }
+        let live = copies.live.len();
+        let voting = live + catching_up(&copies).count();
+        if voting * 2 > voters.len() && live.saturating_sub(1) * 2 <= voters.len() {
+            copies.stops_without.clone_from(&copies.live);
+        }
+        copies
+    }
+
+    /// How many copies a shard should have. The meta group has up to five.
+    fn wanted(&self, shard: ShardId, voters: &BTreeSet<NodeId>) -> usize {
+        let factor = usize::from(self.topology.replication_factor().get());
+        if shard == META_GROUP { factor.max(voters.len()) } else { factor }
+    }
+
+    /// Why a copy does not count, if so.
+    fn missing(&self, shard: ShardId, node: NodeId) -> Option<MissingCopy> {
+        let because = |reason, since: Option<Duration>| {
+            let seconds = since.map(|since| since.as_secs());
+            Some(MissingCopy { node: node.0, reason, seconds })
+        };
+        let state = self.topology.node(node).map(|node| node.state);
+        let silent_for = self.silent_for.get(&node).copied();
+        match self.node_reachability.get(&node) {
+            None | Some(Reachability::Reachable) => {}
+            Some(_) if matches!(state, None | Some(NodeState::Gone)) => {
+                return because(Missing::Removed, None);
+            }
+            Some(_) => return because(Missing::Unreachable, silent_for),
+        }
+        let stopped =
+            self.heartbeats.get(&node).and_then(|heartbeat| heartbeat.stopped.get(&shard.0));
+        if let Some(reason) = stopped {
+            return because(*reason, None);
+        }
+        let (_, led) = self.led.get(&shard).filter(|(leader, _)| *leader != node)?;
+        missing_for_leader(led, node, self.timing)
+            .and_then(|(reason, since)| because(reason, since))
+    }
+
+    pub fn summary(&self) -> Summary {
+        let groups = self.topology.groups();
+        let copies: BTreeMap<ShardId, Copies> =
+            groups.map(|(shard, group)| (shard, self.copies(shard, group))).collect();
+        let outages: Vec<ShardOutage> =
+            copies.iter().filter_map(|(shard, copies)| self.outage(*shard, copies)).collect();
+        let unreachable = self.diagnoses();
+        // A stall comes first, because it explains the missing copies and the outages that it causes.
+        let mut problems: Vec<Problem> = self.stalled_nodes().collect();
+        problems.extend(self.outage_problems(&outages, &unreachable));
+        // A claim may explain why its node is unreachable, and then has the better advice.
+        problems.extend(self.unconfirmed_claims(|node| self.is_unreachable(node)));
+        problems.extend(self.node_problems(&copies, &outages, &unreachable));
+        problems.extend(self.refused_connections(&unreachable));
+        problems.extend(self.credential_risks());
+        problems.extend(self.second_cluster());
+        problems.extend(self.network_problems());
+        problems.extend(self.stopping_nodes());
+        problems.extend(self.stalled_copies());
+        problems.extend(self.corrupt_records());
+        problems.extend(self.differing_replicas());
+        problems.extend(self.clock_problems());
+        problems.extend(self.slow_disks());
+        problems.extend(self.search_problems());
+        problems.extend(self.want_of_nodes(&copies));
+        problems.extend(self.risks(&copies));
+        if problems.is_empty() {
+            problems.extend(self.elections());
+        }
+        let serves = outages.is_empty() && !copies.values().any(|it| self.is_stopped_by_stalls(it));
+        let state = match (serves, problems.is_empty()) {
+            (false, _) => Condition::Down,
+            (true, false) => Condition::AtRisk,
+            (true, true) => Condition::Ok,
+        };
+        // A drain that waits endangers no shard.
+        problems.extend(self.waiting_drains());
+        problems.extend(self.unconfirmed_claims(|node| !self.is_unreachable(node)));
+        problems.extend(self.credential_notices());
+        let moves = self.topology.groups().filter(|(_, group)| group.running.is_some()).count();
+        // The data and the member list of a replicated server move together.
+        let moves = self.mode().choose(moves, moves.min(1));
+        let behind = nodes_behind(&copies);
+        Summary { state, moves, problems, outages, behind, unreachable }
+    }
+
+    /// Returns the cause if the last heartbeat of a node has reported a stall.
+    fn stall(&self, node: NodeId) -> Option<Activity> {
+        let is_member = self.topology.node(node).is_some_and(|it| it.state != NodeState::Gone);
+        self.heartbeats.get(&node)?.stall.filter(|_| is_member)
+    }
+
+    /// Returns a problem for each stalled node. That includes unreachable nodes, because a stall can spread
+    /// to the thread that sends heartbeats.
+    fn stalled_nodes(&self) -> impl Iterator<Item = Problem> {
+        self.heartbeats.keys().filter_map(|&node| {
+            let activity = self.stall(node)?;
+            let state = if self.is_reachable(node) { "stalled" } else { "stalled when last seen" };
+            let what = format!("{}: {state}, {}", self.name(node), activity.symptom());
+            Some(Problem { what, action: Some(activity.advice().to_owned()) })
+        })
+    }
+
+    /// Returns whether stalls keep a shard from completing writes, although it may have a leader: either no
+    /// majority can sync its log, or no node is fit to lead it.
+    fn is_stopped_by_stalls(&self, copies: &Copies) -> bool {
+        let voting = copies.live.iter().copied().chain(catching_up(copies));
+        let stalls: Vec<Option<Activity>> = voting.map(|node| self.stall(NodeId(node))).collect();
+        let syncing =
+            stalls.iter().filter(|it| !matches!(it, Some(Activity::Disk | Activity::SyncThread)));
+        syncing.count() * 2 <= copies.live.len() + copies.missing.len()
+            || stalls.iter().all(Option::is_some)
+    }
+
+    /// Only a leader knows whether its followers could take over, so a group without one is a risk.
+    fn elections(&self) -> Option<Problem> {
+        let groups = self.topology.groups().map(|(shard, _)| shard);
+        let electing: Vec<ShardId> = groups.filter(|shard| !self.led.contains_key(shard)).collect();
+        (!electing.is_empty()).then(|| Problem {
+            what: match self.mode() {
+                Mode::Sharded => format!("{} electing a leader", all(&electing)),
+                Mode::Replicated if electing == [META_GROUP] => {
+                    "changes of the member list wait for an election".to_owned()
+                }
+                Mode::Replicated => "the nodes are electing a leader".to_owned(),
+            },
+            action: None,
+        })
+    }
+
+    fn outage(&self, shard: ShardId, copies: &Copies) -> Option<ShardOutage> {
+        let all = copies.live.len() + copies.missing.len();
+        let voting = copies.live.len() + catching_up(copies).count();
+        let is_leaderless =
+            self.leaderless.get(&shard).is_some_and(|since| *since >= self.timing.of(ELECTION));
+        let reason = match (voting * 2 > all, is_leaderless) {
+            (false, _) => OutageReason::NoMajority,
+            (true, true) => OutageReason::NoLeader,
+            (true, false) => return None,
+        };
+        Some(ShardOutage { shard: shard.0, reason })
+    }
+
+    fn outage_problems(&self, outages: &[ShardOutage], diagnoses: &[Diagnosis]) -> Vec<Problem> {
+        let of = |reason| {
+            let shards = outages.iter().filter(move |outage| outage.reason == reason);
+            shards.map(|outage| ShardId(outage.shard)).collect::<Vec<_>>()
+        };
+        let (stopped, leaderless) = (of(OutageReason::NoMajority), of(OutageReason::NoLeader));
+        let mut problems = Vec::new();
+        if !stopped.is_empty() {
+            let down = self.mode().choose("down", "is down");
+            let what =
+                format!("{} {down}: a majority of the copies is missing", self.service(&stopped));
+            let advice =
+                self.misconfigured_majority_advice(diagnoses).unwrap_or(LOST_MAJORITY_ADVICE);
+            problems.push(Problem { what, action: Some(advice.to_owned()) });
+        }
+        if !leaderless.is_empty() {
+            let since = leaderless.iter().filter_map(|shard| self.leaderless.get(shard)).max();
+            let seconds = since.map_or(0, Duration::as_secs);
+            let what = format!("{} without a leader for {seconds} s", self.service(&leaderless));
+            let action = "a new leader is elected by itself; if not, see the logs of its nodes";
+            problems.push(Problem { what, action: Some(action.to_owned()) });
+        }
+        problems
+    }
+
+    /// Problems of single nodes.
+    fn node_problems(
+        &self,
+        copies: &BTreeMap<ShardId, Copies>,
+        outages: &[ShardOutage],
+        diagnoses: &[Diagnosis],
+    ) -> Vec<Problem> {
+        let mut causes: BTreeMap<(u64, Missing), (usize, Option<u64>)> = BTreeMap::new();
+        // The meta group comes last, so that a replicated server reports it only for a node without another problem.
+        for (shard, copies) in copies.iter().rev() {
+            let is_shown = self.mode().shows(*shard);
+            for missing in &copies.missing {
+                if !is_shown && causes.keys().any(|(node, _)| *node == missing.node) {
+                    continue;
+                }
+                let (count, seconds) = causes.entry((missing.node, missing.reason)).or_default();
+                *count += usize::from(is_shown);
+                *seconds = missing.seconds.max(*seconds);
+            }
+        }
+        // The copies of a stalled node are silent or behind because of the stall, which has its own advice.
+        causes.retain(|(node, reason), _| {
+            !matches!(reason, Missing::Silent | Missing::Behind)
+                || self.stall(NodeId(*node)).is_none()
+        });
+        // A full disk stops writes before it stops replicas.
+        for (node, _) in self
+            .heartbeats
+            .iter()
+            .filter(|(node, heartbeat)| heartbeat.disk_full && self.is_reachable(**node))
+        {
+            causes.entry((node.0, Missing::DiskFull)).or_default();
+        }
+        let problem = |((node, reason), (count, seconds))| {
+            let problem = self.node_problem(node, reason, (count, seconds), outages);
+            match diagnoses.iter().find(|it| it.node == node && reason == Missing::Unreachable) {
+                Some(diagnosis) => self.with_cause(problem, diagnosis, outages),
+                None => problem,
+            }
+        };
+        let reachable = self.heartbeats.iter().filter(|(node, _)| self.is_reachable(**node));
+        let of_backups = reachable.filter_map(|(node, heartbeat)| {
+            let what = format!("{}: {}", self.name(*node), heartbeat.backup_problem.as_ref()?);
+            Some(Problem { what, action: Some("check the storage of `backup-to`".to_owned()) })
+        });
+        causes.into_iter().map(problem).chain(of_backups).collect()
+    }
+
+    fn node_problem(
+        &self,
+        node: u64,
+        reason: Missing,
+        (count, seconds): (usize, Option<u64>),
+        outages: &[ShardOutage],
+    ) -> Problem {
+        let name = self.name(NodeId(node));
+        let since = seconds.map_or(String::new(), |seconds| format!(" for {seconds} s"));
+        let copies = match count {
+            0 if self.mode() == Mode::Replicated && reason == Missing::DiskFull => {
+                "writes".to_owned()
+            }
+            0 if self.mode() == Mode::Replicated => "copy of the member list".to_owned(),
+            1 => "1 copy".to_owned(),
+            _ => format!("{count} copies"),
+        };
+        let (what, action) = match reason {
+            Missing::Unreachable => (
+                format!("unreachable{since}, {copies} missing"),
+                match outages {
+                    _ if lacks_majority(outages) => {
+                        "a restart helps only with its data; if no majority can return with its data, \
+                         run `aryavarth cluster recover`"
+                            .to_owned()
+                    }
+                    // Data that only lost nodes have cannot be restored.
+                    [_, ..] => {
+                        format!("start it again: {} down because copies are missing", self.mode().choose("shards are", "the server is"))
+                    }
+                    [] if self.corrupt_records().next().is_some() => {
+                        "start it again: it may have the only intact copy of a record".to_owned()
+                    }
+                    [] => format!(
+                        "start it again; if it will not come back: `aryavarth cluster remove {node} --lost`"
+                    ),
+                },
+            ),
+            Missing::DiskFull => (
+                format!("disk full, {copies} stopped"),
+                "free space on its disk: it goes on by itself".to_owned(),
+            ),
+            Missing::Corrupt => (
+                format!("store corrupt, {copies} stopped"),
+                "start it again when it has ended: it replaces itself".to_owned(),
+            ),
+            Missing::Removed => self.removed(NodeId(node), &copies),
+            Missing::CatchingUp => {
+                (format!("{copies} catching up"), "wait until it has the snapshot".to_owned())
+            }
+            Missing::Behind => (
+                format!("{copies} behind by {} s or more", seconds.unwrap_or(0)),
+                "stop no other node; if this lasts, check its disk and its network".to_owned(),
+            ),
+            Missing::Silent => (
+                format!("{copies} silent{since}, though the node is reachable"),
+                "check the network between the nodes, and its log".to_owned(),
+            ),
+            Missing::Stopped => (format!("{copies} stopped"), "see its log".to_owned()),
+        };
+        Problem { what: format!("{name}: {what}"), action: Some(action) }
+    }
+
+    /// The state of a removed node that still has replicas, and what ends it.
+    fn removed(&self, node: NodeId, copies: &str) -> (String, String) {
+        // With enough nodes no place is kept, and the placement takes long to compute.
+        let has_few = self.topology.nodes_in(NodeState::Active).len() < MAX_VOTERS;
+        let wanted = if has_few { wanted(self.topology) } else { BTreeMap::new() };
+        let keeps =
+            |shard: &ShardId| wanted.get(shard).is_some_and(|voters| voters.contains(&node));
+        let shards = self.topology.groups_of(node).filter(keeps).collect::<Vec<_>>();
+        match shards[..] {
+            [] => (
+                format!("removed, {copies} not replaced yet"),
+                "wait until other nodes have replaced them".to_owned(),
+            ),
+            // Only an operator knows that no new node will come.
+            [META_GROUP] if self.is_meta_large_enough() => (
+                format!(
+                    "removed, and {} keeps its place for another node",
+                    self.mode().choose("the meta group", "the member list")
+                ),
+                format!("`aryavarth cluster remove {node} --lost`, or add a node"),
+            ),
+            _ => (
+                format!("removed, and no other node can hold its {copies}"),
+                self.more_nodes_advice(),
+            ),
+        }
+    }
+
+    /// Whether the meta group has enough voters without the removed ones.
+    fn is_meta_large_enough(&self) -> bool {
+        let active = self.topology.nodes_in(NodeState::Active);
+        let group = self.topology.replicas(META_GROUP);
+        let required = usize::from(self.topology.required_copies(META_GROUP).get());
+        group.is_some_and(|group| group.voters.intersection(&active).count() >= required)
+    }
+
+    /// Draining nodes that keep copies, because too few nodes are active.
+    fn waiting_drains(&self) -> Vec<Problem> {
+        let draining = self.topology.nodes_in(NodeState::Draining);
+        // The placement takes long to compute.
+        if draining.is_empty() || self.topology.nodes_in(NodeState::Active).len() >= MAX_VOTERS {
+            return Vec::new();
+        }
+        let kept: BTreeSet<NodeId> = wanted(self.topology).into_values().flatten().collect();
+        let problem = |node: &NodeId| Problem {
+            what: format!("{}: drain waits, no other node can hold its copies", self.name(*node)),
+            action: Some(undrain_advice(*node)),
+        };
+        draining.intersection(&kept).map(problem).collect()
+    }
+
+    /// Reports the processes that claim to be a node from another address. They are kept out of the
+    /// cluster, so they alone do not put it at risk.
+    fn unconfirmed_claims(
+        &self,
+        include: impl Fn(NodeId) -> bool,
+    ) -> impl Iterator<Item = Problem> {
+        self.claimants.iter().filter(move |(node, _)| include(**node)).map(|(node, peer)| {
+            let fork = "stop it and make a separate cluster of it with `aryavarth cluster fork`";
+            let action = match self.is_reachable(*node) {
+                true => format!("the node is running, so that process uses a copy of its directory: {fork}"),
+                false => format!(
+                    "if the node has moved, run `aryavarth cluster set-address {node} {peer}`; if the process \
+                     uses a copy of its directory, {fork}"
+                ),
+            };
+            let what = format!("a process at {peer} has claimed to be node {node}, and was not accepted");
+            Problem { what, action: Some(action) }
+        })
+    }
+
+    /// Reports that the only node of this cluster has found that it was meant to be part of another one.
+    fn second_cluster(&self) -> Option<Problem> {
+        let is_alone = self.topology.nodes().len() == 1;
+        let mut findings = self.heartbeats.values().filter_map(|it| it.second_cluster.clone());
+        let action = findings.next().filter(|_| is_alone)?;
+        Some(Problem { what: "clients may find two clusters".to_owned(), action: Some(action) })
+    }
+
+    /// How to get another active node.
+    fn more_nodes_advice(&self) -> String {
+        let mut draining = self.topology.nodes_in(NodeState::Draining).into_iter();
+        let running = draining.find(|node| self.is_reachable(*node));
+        running.map_or_else(|| ADD_NODE_ADVICE.to_owned(), undrain_advice)
+    }
+
+    /// Nodes that do not receive new copies.
+    fn stalled_copies(&self) -> impl Iterator<Item = Problem> {
+        let reachable = self.stalled.iter().filter(|(node, _)| self.is_reachable(**node));
+        reachable.map(|(node, shard)| {
+            let (name, shard) = (self.name(*node), self.contents(&[*shard]));
+            let what = format!("{name}: no progress with a new copy of {shard}");
+            let action = "check that the other nodes can connect to its peer address, and its log";
+            Problem { what, action: Some(action.to_owned()) }
+        })
+    }
+
+    /// Links that are cut, and nodes whose large packets are lost.
+    fn network_problems(&self) -> Vec<Problem> {
+        let (mut problems, mut cut_links) = (Vec::new(), BTreeSet::new());
+        for (&node, heartbeat) in self.heartbeats.iter().filter(|(it, _)| self.is_reachable(**it)) {
+            if heartbeat.loses_large_packets {
+                let what =
+                    format!("{}: large packets lost, {}", self.name(node), self.does_not_lead());
+                problems
+                    .push(Problem { what, action: Some("check the MTU of its network".into()) });
+            }
+            let others = heartbeat.cut_off_from.iter().copied().map(NodeId);
+            let others = others.filter(|other| self.is_reachable(*other));
+            cut_links.extend(others.map(|other| (node.min(other), node.max(other))));
+        }
+        problems.extend(cut_links.into_iter().take(MAX_NAMED).map(|(one, other)| Problem {
+            what: format!(
+                "{} and {}: unreachable for each other",
+                self.name(one),
+                self.name(other)
+            ),
+            action: Some("check the network between the two".to_owned()),
+        }));
+        problems
+    }
+
+    /// Nodes whose repairs have found no intact record yet.
+    pub(super) fn corrupt_records(&self) -> impl Iterator<Item = Problem> {
+        let corrupt = self.heartbeats.iter().filter(move |(node, heartbeat)| {
+            heartbeat.has_corrupt_records && self.is_reachable(**node)
+        });
+        corrupt.map(|(node, _)| {
+            let what = format!("{}: corrupt records not repaired yet", self.name(*node));
+            let action = "start all nodes, and undrain removed ones; if this lasts, write or \
+                          delete the keys that answer IOERR";
+            Problem { what, action: Some(action.to_owned()) }
+        })
+    }
+
+    /// What comparisons of replicas have found.
+    fn differing_replicas(&self) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        let mut disputed = BTreeSet::new();
+        for (node, heartbeat) in self.heartbeats.iter().filter(|(it, _)| self.is_reachable(**it)) {
+            let with = |kind: Difference| {
+                heartbeat
+                    .differences
+                    .iter()
+                    .filter(move |it| *it.1 == kind)
+                    .map(|it| ShardId(*it.0))
+            };
+            disputed.extend(with(Difference::Disputed));
+            let odd = Vec::from_iter(with(Difference::Odd));
+            if !odd.is_empty() {
+                let what = format!(
+                    "{}: differs from the majority in {}",
+                    self.name(*node),
+                    self.contents(&odd)
+                );
+                let action = "it is being repaired; check its memory and its disk";
+                problems.push(Problem { what, action: Some(action.to_owned()) });
+            }
+        }
+        if !disputed.is_empty() {
+            let shards = self.contents(&Vec::from_iter(disputed));
+            let what = format!("{shards}: the copies differ, and no majority agrees");
+            let action = "start all nodes; then write or delete the key that their logs name";
+            problems.push(Problem { what, action: Some(action.to_owned()) });
+        }
+        problems
+    }
+
+    /// Nodes with a wrong clock.
+    fn clock_problems(&self) -> impl Iterator<Item = Problem> {
+        let wrong = self.heartbeats.iter().filter(move |(node, heartbeat)| {
+            heartbeat.clock.is_wrong() && self.is_reachable(**node)
+        });
+        wrong.map(|(node, heartbeat)| {
+            let offset = Offset(heartbeat.clock.wall_error().unwrap_or_default());
+            let what = format!("{}: clock {offset}, {}", self.name(*node), self.does_not_lead());
+            Problem { what, action: Some("set its clock right, as with chrony".to_owned()) }
+        })
+    }
+
+    /// Nodes that have announced their end, and do not count as unreachable yet. A rolling restart
+    /// must not go on meanwhile.
+    fn stopping_nodes(&self) -> impl Iterator<Item = Problem> {
+        let is_stopping = |(node, heartbeat): &(&NodeId, &&Heartbeat)| {
+            heartbeat.leaving
+                && self.is_reachable(**node)
+                && self.topology.groups_of(**node).next().is_some()
+        };
+        let problem = |(node, _): (&NodeId, _)| Problem {
+            what: format!("{}: stopping", self.name(*node)),
+            action: None,
+        };
+        self.heartbeats.iter().filter(is_stopping).map(problem)
+    }
+
+    /// Nodes with a slow disk.
+    fn slow_disks(&self) -> impl Iterator<Item = Problem> {
+        let slow = self.heartbeats.iter().filter(move |(node, heartbeat)| {
+            heartbeat.slow_sync_ms > 0 && self.is_reachable(**node)
+        });
+        slow.map(|(node, heartbeat)| {
+            let took = heartbeat.slow_sync_ms;
+            let what = format!("{}: disk slow, a sync takes {took} ms", self.name(*node));
+            let action = self.mode().choose(
+                "check its disk; shards move to it only if their leaders are as slow",
+                "check its disk; it takes over only if the leader is as slow",
+            );
+            Problem { what, action: Some(action.to_owned()) }
+        })
+    }
+
+    /// Nodes that could not take over the searches of another. A rolling restart must not go on meanwhile.
+    fn search_problems(&self) -> impl Iterator<Item = Problem> {
+        let reachable = || self.heartbeats.iter().filter(|(node, _)| self.is_reachable(**node));
+        // After `FT.CREATE`, all nodes are building.
+        let has_ready = reachable().any(|(_, heartbeat)| heartbeat.search.is_ready());
+        reachable().filter(move |_| has_ready).filter_map(|(node, heartbeat)| {
+            let (state, action) = match heartbeat.search {
+                SearchState::Ready => return None,
+                SearchState::Building => {
+                    ("building", "wait; its /readyz or `INFO search` shows the progress")
+                }
+                SearchState::Unavailable => ("unavailable", "see its `INFO search` and its log"),
+            };
+            let what = format!("{}: search indexes {state}", self.name(*node));
+            Some(Problem { what, action: Some(action.to_owned()) })
+        })
+    }
+
+    /// A node with its address.
+    pub(super) fn name(&self, node: NodeId) -> String {
+        let address = self.topology.node(node).map(|node| node.client.to_string());
+        address.map_or(format!("node {node}"), |at| format!("node {node} ({at})"))
+    }
+
+    /// Shards have fewer copies than wanted, because there are too few nodes.
+    fn want_of_nodes(&self, copies: &BTreeMap<ShardId, Copies>) -> Option<Problem> {
+        let held = |copies: &Copies| copies.live.len() + copies.missing.len();
+        let few = copies.values().filter(|copies| held(copies) < copies.wanted);
+        let least = few.min_by_key(|copies| held(copies))?;
+        let (held, wanted) = (held(least), least.wanted);
+        let active = self.topology.nodes_in(NodeState::Active).len();
+        let action = (active < wanted).then(|| {
+            let advice = self.more_nodes_advice();
+            // A lower factor must not cost any shard a copy. After a recovery, a further node has one.
+            let has_as_many = |copies: &Copies| copies.live.len() + copies.missing.len() == held;
+            match active <= held && copies.values().all(has_as_many) {
+                true => format!(
+                    "{advice}, or accept that (`aryavarth cluster replication-factor {held}`)"
+                ),
+                false => advice,
+            }
+        });
+        let nodes = if active == 1 { "node" } else { "nodes" };
+        let subject = self.mode().choose("shards with", "the server has");
+        let what = format!("{subject} {held} of {wanted} copies, on {active} active {nodes}");
+        Some(Problem { what, action })
+    }
+
+    /// Reports the nodes whose loss would stop shards.
+    fn risks(&self, copies: &BTreeMap<ShardId, Copies>) -> Vec<Problem> {
+        let mut by_nodes: BTreeMap<&[u64], Vec<ShardId>> = BTreeMap::new();
+        let lacking = copies.iter().filter(|(_, copies)| copies.live.len() < copies.wanted);
+        for (shard, copies) in lacking.filter(|(_, copies)| !copies.stops_without.is_empty()) {
+            by_nodes.entry(&copies.stops_without).or_default().push(*shard);
+        }
+        let risk = |(nodes, shards): (&[u64], Vec<ShardId>)| {
+            let nodes: Vec<String> = nodes.iter().map(u64::to_string).collect();
+            let what = format!(
+                "the loss of node {} would stop {}",
+                nodes.join(" or "),
+                self.service(&shards)
+            );
+            Problem { what, action: None }
+        };
+        by_nodes.into_iter().map(risk).collect()
+    }
+
+    fn mode(&self) -> Mode {
+        self.topology.mode()
+    }
+
+    /// Names what these groups store.
+    fn contents(&self, shards: &[ShardId]) -> String {
+        match (self.mode(), shards.iter().max()) {
+            (Mode::Replicated, Some(shard)) => Mode::Replicated.name(*shard),
+            _ => all(shards),
+        }
+    }
+
+    /// Names what becomes unavailable if these groups stop.
+    fn service(&self, shards: &[ShardId]) -> String {
+        match (self.mode(), shards) {
+            (Mode::Sharded, _) => all(shards),
+            (Mode::Replicated, [META_GROUP]) => "changes of the member list".to_owned(),
+            (Mode::Replicated, _) => "the server".to_owned(),
+        }
+    }
+
+    fn does_not_lead(&self) -> &'static str {
+        self.mode().choose("leads no shard", "does not lead")
+    }
+}
+
+const ADD_NODE_ADVICE: &str = "add a node (`serve --join`)";
+
+fn undrain_advice(node: NodeId) -> String {
+    format!("{ADD_NODE_ADVICE}, or keep node {node} (`aryavarth cluster undrain {node}`)")
+}
+
+pub(crate) fn lacks_majority(outages: &[ShardOutage]) -> bool {
+    outages.iter().any(|outage| outage.reason == OutageReason::NoMajority)
+}
+
+/// Shards by number, or their count if there are many.
+fn all(shards: &[ShardId]) -> String {
+    let name = |shard: &ShardId| match *shard {
+        META_GROUP => "meta".to_owned(),
+        shard => shard.to_string(),
+    };
+    match shards {
+        [shard] => format!("shard {}", name(shard)),
+        _ if shards.len() > MAX_NAMED => format!("{} shards", shards.len()),
+        _ => format!("shards {}", shards.iter().map(name).collect::<Vec<_>>().join(" ")),
+    }
+}

@@ -1,0 +1,184 @@
+//! The condition of this node: its disk, its network, its clock and its replicas.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use aryavarth::Fullness;
+use aryavarth_replication::{Group, Node, Role, Watchdog};
+use aryavarth_topology::{META_GROUP, ShardId};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::context::NodeContext;
+use crate::error::NodeError;
+use crate::health::disk_speed::DiskSpeed;
+use crate::health::packet_loss::LargePackets;
+use crate::lifetime::Lifetime;
+use crate::messages::Health;
+use crate::shared_clock::SharedClock;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Liveness {
+    Running,
+    Ending,
+}
+
+/// What this node has found out about itself.
+pub(crate) struct LocalHealth {
+    context: NodeContext,
+    node: Arc<Node>,
+    lifetime: Arc<Lifetime>,
+    shared_clock: Arc<SharedClock>,
+    disk_speed: Arc<DiskSpeed>,
+    watchdog: Arc<Watchdog>,
+    /// Replicas that have not caught up yet since the start.
+    pub(crate) behind: AtomicUsize,
+    pub(crate) is_disk_full: AtomicBool,
+    pub(crate) large_packets: Mutex<LargePackets>,
+    /// Why the backup of the shards that this node leads is failing or stale.
+    pub(crate) backup_problem: Mutex<Option<String>>,
+    /// Shards that have elected this node during the current build of its search indexes.
+    elected_while_building: Mutex<BTreeSet<ShardId>>,
+}
+
+impl LocalHealth {
+    pub(crate) fn new(
+        context: &NodeContext,
+        node: &Arc<Node>,
+        lifetime: &Arc<Lifetime>,
+        shared_clock: &Arc<SharedClock>,
+        disk_speed: &Arc<DiskSpeed>,
+        watchdog: Arc<Watchdog>,
+    ) -> LocalHealth {
+        LocalHealth {
+            context: context.clone(),
+            node: Arc::clone(node),
+            lifetime: Arc::clone(lifetime),
+            shared_clock: Arc::clone(shared_clock),
+            disk_speed: Arc::clone(disk_speed),
+            watchdog,
+            behind: AtomicUsize::new(0),
+            is_disk_full: AtomicBool::new(false),
+            large_packets: Mutex::default(),
+            backup_problem: Mutex::default(),
+            elected_while_building: Mutex::default(),
+        }
+    }
+
+    /// Whether this node must hand over the shards that it leads.
+    pub(crate) fn forbids_leading(&self) -> bool {
+        self.shared_clock.reading().is_wrong() || self.loses_large_packets()
+    }
+
+    pub(crate) fn note_elected(&self, shard: ShardId) {
+        if shard != META_GROUP && !self.context.host.search_state().is_ready() {
+            self.elected_while_building.lock().insert(shard);
+        }
+    }
+
+    /// The shards to hand to a node with ready search indexes. Those that this node led before the
+    /// build stay: all nodes build a new index, and the first to finish must not get all shards.
+    pub(crate) fn elected_while_building(&self) -> BTreeSet<ShardId> {
+        let mut shards = self.elected_while_building.lock();
+        if !shards.is_empty() && self.context.host.search_state().is_ready() {
+            shards.clear();
+        }
+        shards.clone()
+    }
+
+    /// Milliseconds by which this host's wall clock is ahead of the majority's, if known.
+    pub(crate) fn clock_error(&self) -> Option<i64> {
+        self.shared_clock.wall_error()
+    }
+
+    /// What this node reports about its own fitness.
+    pub(crate) fn report(&self) -> Health {
+        let space = self.context.store.space();
+        // An idle group has applied all its entries.
+        let groups =
+            if self.node.idle_period().is_some() { Vec::new() } else { self.node.groups() };
+        let blocked = groups.iter().filter(|group| group.is_blocked());
+        Health {
+            leaving: self.lifetime.is_leaving(),
+            clock_wrong: self.shared_clock.reading().is_wrong(),
+            loses_large_packets: *self.large_packets.lock() != LargePackets::Arrive,
+            disk_full: space.is_ok_and(|space| space.fullness >= Fullness::Full)
+                && !self.leads_full_group(),
+            blocked: blocked
+                .map(|group| group.shard().0)
+                .chain(self.context.shards.odd())
+                .collect(),
+            has_stopped_replicas: groups
+                .iter()
+                .any(|group| group.leadership().borrow().role == Role::Stopped),
+            slow_sync_ms: self.slow_sync_ms(),
+            stall: self.watchdog.stall().map(|stall| stall.activity),
+            search: self.context.host.search_state(),
+        }
+    }
+
+    /// Whether a test has shown that the large packets of this node are lost.
+    pub(crate) fn loses_large_packets(&self) -> bool {
+        *self.large_packets.lock() == LargePackets::Lost
+    }
+
+    /// Milliseconds that a sync takes here, if the disk is slow.
+    pub(crate) fn slow_sync_ms(&self) -> u64 {
+        let slow = self.disk_speed.slow_sync(Instant::now(), self.context.options.timing);
+        slow.map_or(0, |sync| sync.as_millis() as u64)
+    }
+
+    /// Replicas that have not caught up yet since the start.
+    pub(crate) fn replicas_behind(&self) -> usize {
+        self.behind.load(Ordering::Relaxed)
+    }
+
+    /// Whether this node leads a group whose other disks are full too. Such a leader does not report
+    /// its own disk: the replicas use their reserves at slightly different times, so the leadership
+    /// would keep moving between them, and disconnect the clients that are freeing space.
+    fn leads_full_group(&self) -> bool {
+        let is_led = |group: &Group| self.context.shards.of(group.shard()).lease().is_some();
+        let groups = self.node.groups();
+        let is_full = |group: &Group| !group.can_grow() && group.status().members.len() > 1;
+        groups.iter().any(|group| group.shard() != META_GROUP && is_led(group) && is_full(group))
+    }
+
+    /// Whether replicas here have stopped because the disk is full.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.is_disk_full.load(Ordering::Relaxed)
+    }
+
+    /// Sets what heartbeats say about the backup of this node.
+    pub(crate) fn report_backup_problem(&self, problem: Option<String>) {
+        *self.backup_problem.lock() = problem;
+    }
+
+    /// Whether the disk has enough space to reopen a group. Logs a warning once if not.
+    pub(crate) fn has_disk_space(&self) -> bool {
+        let store = &self.context.store;
+        if store.takes_removes() {
+            self.is_disk_full.store(false, Ordering::Relaxed);
+            return true;
+        }
+        if !self.is_disk_full.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                directory = %store.directory().display(),
+                free = store.space().map_or(0, |space| space.free),
+                "disk full: replicas on this node have stopped. They continue once there is space"
+            );
+        }
+        false
+    }
+
+    /// Ends the node if its store accepts no more writes: after a failed sync nothing is durable
+    /// until the store is reopened.
+    pub(crate) fn end_if_failed(&self) -> Liveness {
+        if self.lifetime.is_stopping() {
+            return Liveness::Ending;
+        }
+        let Some(error) = self.node.failure() else { return Liveness::Running };
+        self.context.host.shutdown(NodeError::DiskFailed(error));
+        Liveness::Ending
+    }
+}

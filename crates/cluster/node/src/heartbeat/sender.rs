@@ -1,0 +1,332 @@
+//! Sends the heartbeats of this node: its state, and that of the groups that it leads.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth::{KvStore, Stats};
+use aryavarth_replication::{Error, Refusal, Timeout, in_place};
+use aryavarth_topology::{
+    CHANGES, Database, ELEMENTS, META_GROUP, NodeId, NodeState, Topology, Zone,
+};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::error::NodeError;
+use crate::heartbeat::moved_nodes::MovedNodeFinder;
+use crate::heartbeat::service::HeartbeatService;
+use crate::heartbeat::survey::{self, Survey};
+use crate::heartbeat::{failure_detector, receiver};
+use crate::idle_watch::IdleWatch;
+use crate::knowledge::{relay, votes_in_meta};
+use crate::messages::{Digests, Health, Heartbeat, PeerRequest, PeerResponse};
+use crate::shared_clock::{Compared, Demand};
+use crate::status::Missing;
+use crate::tasks::{all, spawn};
+use crate::timeouts::{FAILURE_TIMEOUT, PROMPT_TIMEOUT};
+
+/// Heartbeat interval: usually, and while a group moves that this node leads.
+const HEARTBEAT_INTERVAL: Timeout = Timeout::from_millis(500);
+const HEARTBEAT_INTERVAL_MOVING: Timeout = Timeout::from_millis(100);
+/// Nodes with a shorter `cluster-timeout` must not take this one for unreachable.
+const MAX_INTERVAL: Duration = Duration::from_millis(750);
+/// Delay of an immediate heartbeat, so that several reasons share one.
+const GATHERING: Duration = Duration::from_millis(10);
+/// With many groups it is longer, so that their elections do not wait for surveys.
+const GATHERING_PER_GROUP: Duration = Duration::from_micros(200);
+/// Timeout of the last heartbeat of a node that stops.
+const GOODBYE: Timeout = Timeout::from_millis(300);
+/// Interval between two reads of the store's statistics, which visit the whole index.
+const FIGURES: Duration = Duration::from_secs(5);
+
+/// Statistics of the store, and when they were read.
+struct Figures {
+    taken: Instant,
+    stats: Stats,
+}
+
+impl Figures {
+    fn of(store: &KvStore) -> Figures {
+        Figures { taken: Instant::now(), stats: in_place(|| store.stats()) }
+    }
+}
+
+/// The task that sends heartbeats.
+pub(crate) struct HeartbeatSender {
+    service: Arc<HeartbeatService>,
+    finder: Arc<MovedNodeFinder>,
+    /// Nodes that have not answered their last heartbeat yet, or have asked for a pause.
+    under_way: Arc<Mutex<BTreeSet<NodeId>>>,
+}
+
+impl HeartbeatSender {
+    pub(crate) fn new(
+        service: &Arc<HeartbeatService>,
+        contacts: &Arc<[String]>,
+    ) -> HeartbeatSender {
+        HeartbeatSender {
+            service: Arc::clone(service),
+            finder: Arc::new(MovedNodeFinder::new(service, contacts)),
+            under_way: Arc::default(),
+        }
+    }
+
+    pub(crate) async fn run(self) {
+        let mut figures = Figures::of(&self.service.context.store);
+        let (mut idle, mut survey) = (IdleWatch::default(), Arc::<Survey>::default());
+        while !self.service.lifetime.is_stopping() {
+            if figures.taken.elapsed() > FIGURES {
+                figures = Figures::of(&self.service.context.store);
+            }
+            let topology = self.service.knowledge.topology();
+            self.finder.search_if_needed();
+            compare_clocks(&self.service, topology.as_deref());
+            let inputs = (
+                topology.as_ref().map(|it| it.epoch()),
+                self.service.context.store.last_version(),
+                self.service.usages.lock().clone(),
+                self.service.reports.avoided(),
+            );
+            if idle.is_due(&self.service.node, inputs) || survey.leads_a_move {
+                let newer = Survey::of(&self.service, topology.as_deref());
+                if !survey.is_confirmed_by(&newer) {
+                    survey = Arc::new(newer);
+                }
+            }
+            let heartbeat = self.heartbeat(topology.as_deref(), &figures.stats, &survey);
+            self.record_own(heartbeat.clone(), &survey);
+            failure_detector::summarize(&self.service.knowledge, &self.service.meta);
+            for node in heartbeat_targets(&self.service, topology.as_deref()) {
+                // One heartbeat per node at a time: a node that hangs delays no other.
+                if self.under_way.lock().insert(node) {
+                    spawn(send_heartbeat(
+                        Arc::clone(&self.service),
+                        Arc::clone(&self.finder),
+                        node,
+                        heartbeat.clone(),
+                        Arc::clone(&survey),
+                        Arc::clone(&self.under_way),
+                    ));
+                }
+            }
+            let interval = match survey.leads_a_move {
+                true => HEARTBEAT_INTERVAL_MOVING,
+                false => HEARTBEAT_INTERVAL,
+            };
+            let gathering =
+                GATHERING.max(GATHERING_PER_GROUP * self.service.node.group_count() as u32);
+            tokio::select! {
+                biased;
+                () = self.service.lifetime.rest(self.service.knowledge.timing().of(interval).min(MAX_INTERVAL)) => {}
+                () = self.service.heartbeats.now.notified() => self.service.lifetime.rest(gathering).await,
+            }
+        }
+    }
+
+    fn record_own(&self, heartbeat: Heartbeat, survey: &Survey) {
+        let id = self.service.knowledge.id();
+        let heartbeat = survey.complete(heartbeat, id);
+        let carrier = survey::carrier(&heartbeat);
+        survey.note_answer(id, carrier, &receiver::receive_heartbeat(&self.service, id, heartbeat));
+    }
+
+    /// A heartbeat without the reports of groups.
+    fn heartbeat(&self, topology: Option<&Topology>, stats: &Stats, survey: &Survey) -> Heartbeat {
+        let options = &self.service.context.options;
+        let Health { leaving, disk_full, blocked, slow_sync_ms, stall, search, .. } =
+            self.service.health.report();
+        let (known, id) = (self.service.knowledge.lock(), self.service.knowledge.id());
+        let (overdue, cut_off_from) = (relay::overdue(&known, id), relay::cut_off_from(&known));
+        let lacks_summary = !known.has_summary_of_leader() && !votes_in_meta(&known, id);
+        let digests = Some(Digests::of(&known));
+        let recently = known.timing.of(FAILURE_TIMEOUT) / 2;
+        let reaches_meta_leader = known.summarized.is_some_and(|at| at.elapsed() < recently);
+        let probes = known.probes.iter().map(|(node, cause)| (node.0, *cause)).collect();
+        let second_cluster = known.second_cluster.clone();
+        drop(known);
+        Heartbeat {
+            run: self.service.heartbeats.run,
+            number: self.service.heartbeats.next_number(),
+            leaving,
+            client: options.client.to_string(),
+            peer: options.peer.to_string(),
+            sentinel: options.sentinel.as_ref().map(ToString::to_string),
+            zone: options.zone.as_ref().map(Zone::to_string),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            epoch: topology.map_or(0, |topology| topology.epoch().0),
+            digests,
+            reaches_meta_leader,
+            led: Vec::new(),
+            led_as_in: None,
+            blocked,
+            differences: self.service.differences.all(),
+            has_corrupt_records: self.service.corruption.counts().has_unrepaired(),
+            disk_full,
+            slow_sync_ms,
+            stall,
+            search,
+            loses_large_packets: self.service.health.loses_large_packets(),
+            overdue,
+            cut_off_from,
+            probes,
+            secrets: options.secret.fingerprints(),
+            certificates: self.service.context.host.expiring_certificates(),
+            lacks_summary,
+            stopped: self.stopped_replicas(survey),
+            keys: self.keys_of_clients(survey),
+            disk_bytes: stats.log_bytes,
+            index_bytes: self.index_bytes(stats),
+            clock: self.service.shared_clock.reading(),
+            synced: self.service.data.synced().0,
+            meta_term: self
+                .service
+                .knowledge
+                .lock()
+                .leaders
+                .get(&META_GROUP)
+                .map_or(0, |(term, _)| *term),
+            profile: self.profile_digest(),
+            backup_problem: self.service.health.backup_problem.lock().clone(),
+            second_cluster,
+            upgrade: topology.and_then(|it| self.service.finalizer.offer(it.version())),
+        }
+    }
+
+    /// A simulated node reports none: a new setting must not change the messages of a seed.
+    fn profile_digest(&self) -> Option<u64> {
+        #[cfg(feature = "simulated-cluster")]
+        if self.service.context.options.simulated.is_some() {
+            return None;
+        }
+        self.service.context.host.profile_digest()
+    }
+
+    /// The replicas on this node that have stopped, and why.
+    fn stopped_replicas(&self, survey: &Survey) -> BTreeMap<u16, Missing> {
+        let reason = match (
+            self.service.health.is_disk_full(),
+            self.service.corruption.waits_to_be_replaced(),
+        ) {
+            (true, _) => Missing::DiskFull,
+            (_, true) => Missing::Corrupt,
+            _ => Missing::Stopped,
+        };
+        survey.stopped.iter().map(|shard| (shard.0, reason)).collect()
+    }
+
+    /// The memory of the index, in bytes. A simulated node reports 0: the number depends on other
+    /// threads of the process, but a seed must always produce the same messages.
+    fn index_bytes(&self, stats: &Stats) -> u64 {
+        #[cfg(feature = "simulated-cluster")]
+        if self.service.context.options.simulated.is_some() {
+            return 0;
+        }
+        stats.index_bytes
+    }
+
+    /// The number of client keys on this node.
+    fn keys_of_clients(&self, survey: &Survey) -> u64 {
+        let store = &self.service.context.store;
+        let keyspaces = store.estimated_keyspaces().into_iter();
+        let keyspaces = keyspaces.filter(|it| ![ELEMENTS.name, CHANGES.name].contains(&&*it.name));
+        let keyspaces = keyspaces.filter(|it| Database::staged_with_name(&it.name).is_none());
+        let keys: u64 = keyspaces.map(|keyspace| keyspace.len).sum();
+        keys.saturating_sub(survey.own_keys)
+    }
+}
+
+/// Announces that this node is about to stop, and waits for those that answer. Otherwise the
+/// leader of the meta group would give it new leaderships.
+pub(crate) async fn announce_leaving(service: &Arc<HeartbeatService>) {
+    service.lifetime.begin_leaving();
+    let own = service
+        .knowledge
+        .lock()
+        .last_seen
+        .heartbeats()
+        .find(|(node, _)| *node == service.knowledge.id())
+        .map(|(_, p)| p.clone());
+    let Some(last) = own else { return };
+    let number = service.heartbeats.next_number();
+    let heartbeat = Heartbeat {
+        number,
+        leaving: true,
+        led_as_in: None,
+        synced: service.data.synced().0,
+        ..last
+    };
+    receiver::receive_heartbeat(service, service.knowledge.id(), heartbeat.clone());
+    let mut reported = Vec::new();
+    for node in heartbeat_targets(service, service.knowledge.topology().as_deref()) {
+        let (service, question) =
+            (Arc::clone(service), PeerRequest::Heartbeat(Box::new(heartbeat.clone())));
+        reported.push(spawn(
+            async move { service.peers.ask(node, &question, GOODBYE).await.map(drop) },
+        ));
+    }
+    all(reported).await;
+}
+
+async fn send_heartbeat(
+    service: Arc<HeartbeatService>,
+    finder: Arc<MovedNodeFinder>,
+    node: NodeId,
+    heartbeat: Heartbeat,
+    survey: Arc<Survey>,
+    under_way: Arc<Mutex<BTreeSet<NodeId>>>,
+) {
+    let heartbeat = survey.complete(heartbeat, node);
+    let carrier = survey::carrier(&heartbeat);
+    let asked = Instant::now();
+    let answer =
+        service.peers.ask(node, &PeerRequest::Heartbeat(Box::new(heartbeat)), PROMPT_TIMEOUT).await;
+    let mut pause = Duration::ZERO;
+    match answer {
+        Ok(PeerResponse::News(news)) => {
+            survey.note_answer(node, carrier, &news);
+            service.shared_clock.note_answer(node, news.clock, asked);
+            if !service.shared_clock.is_set() {
+                compare_clocks(&service, service.knowledge.topology().as_deref());
+            }
+            pause = Duration::from_millis(news.pause_ms.into());
+            receiver::apply_news(&service, node, *news);
+        }
+        Ok(PeerResponse::Excluded) => service.recovery.end_this_node().await,
+        Ok(_) => {}
+        Err(NodeError::Replication(Error::Refused(Refusal::AnotherAddress))) => {
+            finder.appeal_to(node)
+        }
+        Err(error) => tracing::debug!(%node, %error, "heartbeat not answered"),
+    }
+    if let Some(left) = pause.checked_sub(asked.elapsed()).filter(|left| !left.is_zero()) {
+        service.lifetime.rest(left).await;
+    }
+    under_way.lock().remove(&node);
+}
+
+/// The other voters of the meta group; all nodes if none of them has answered for a while. The
+/// voters may have changed while this node was offline. Also all nodes if the answers of the voters
+/// were too few to set the clock.
+fn heartbeat_targets(service: &HeartbeatService, topology: Option<&Topology>) -> Vec<NodeId> {
+    let Some(topology) = topology else { return Vec::new() };
+    let mut nodes: BTreeSet<NodeId> =
+        topology.replicas(META_GROUP).into_iter().flat_map(|group| group.holders()).collect();
+    if service.knowledge.is_isolated() || service.shared_clock.is_overdue() {
+        let there = topology.nodes().filter(|node| node.state != NodeState::Gone);
+        nodes.extend(there.map(|node| node.id));
+    }
+    nodes.remove(&service.knowledge.id());
+    nodes.into_iter().collect()
+}
+
+/// Compares the shared clock with other nodes. If it was wrong, this node takes over the shards
+/// that it leads again.
+fn compare_clocks(service: &HeartbeatService, topology: Option<&Topology>) {
+    let Some(topology) = topology else { return };
+    let nodes = topology.nodes().filter(|node| node.state != NodeState::Gone);
+    let members: Vec<NodeId> = nodes.map(|node| node.id).collect();
+    let demand = if service.clocks.is_awaited() { Demand::Waiting } else { Demand::None };
+    if service.shared_clock.compare(&members, demand) == Compared::Reset {
+        service.clocks.retire_all();
+    }
+}

@@ -1,0 +1,81 @@
+//! The parts of a member that fill heartbeats, or learn from them.
+
+use std::sync::Arc;
+
+use aryavarth_replication::{EngineStore, Node};
+use aryavarth_topology::Usages;
+use parking_lot::Mutex;
+
+use crate::base::Base;
+use crate::context::NodeContext;
+use crate::corruption::CorruptionReports;
+use crate::health::local::LocalHealth;
+use crate::knowledge::Knowledge;
+use crate::leadership::reports::LeaderReports;
+use crate::leadership::time_marks::TimeMarks;
+use crate::lifetime::Lifetime;
+use crate::membership::addresses::AddressGuard;
+use crate::meta_group::MetaGroup;
+use crate::own_heartbeats::Heartbeats;
+use crate::peers::Peers;
+use crate::recovery::service::RecoveryService;
+use crate::repair::differences::Differences;
+use crate::repair::rollback::RollbackDetector;
+use crate::shared_clock::SharedClock;
+use crate::upgrade::finalization::Finalizer;
+
+pub(crate) struct HeartbeatService {
+    pub(super) context: NodeContext,
+    pub(super) node: Arc<Node>,
+    pub(super) data: EngineStore,
+    pub(super) lifetime: Arc<Lifetime>,
+    pub(super) knowledge: Arc<Knowledge>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) addresses: Arc<AddressGuard>,
+    pub(super) meta: Arc<MetaGroup>,
+    pub(super) heartbeats: Arc<Heartbeats>,
+    pub(super) shared_clock: Arc<SharedClock>,
+    pub(super) health: Arc<LocalHealth>,
+    pub(super) corruption: Arc<CorruptionReports>,
+    pub(super) usages: Arc<Mutex<Usages>>,
+    pub(super) clocks: Arc<TimeMarks>,
+    pub(super) reports: Arc<LeaderReports>,
+    pub(super) differences: Arc<Differences>,
+    pub(super) rollback: Arc<RollbackDetector>,
+    pub(super) finalizer: Arc<Finalizer>,
+    pub(super) recovery: Arc<RecoveryService>,
+}
+
+impl HeartbeatService {
+    pub(crate) fn new(
+        base: &Base,
+        clocks: &Arc<TimeMarks>,
+        reports: &Arc<LeaderReports>,
+        differences: &Arc<Differences>,
+        rollback: &Arc<RollbackDetector>,
+        finalizer: &Arc<Finalizer>,
+        recovery: &Arc<RecoveryService>,
+    ) -> HeartbeatService {
+        HeartbeatService {
+            context: base.context.clone(),
+            node: Arc::clone(&base.node),
+            data: base.data.clone(),
+            lifetime: Arc::clone(&base.lifetime),
+            knowledge: Arc::clone(&base.knowledge),
+            peers: Arc::clone(&base.peers),
+            addresses: Arc::clone(&recovery.addresses),
+            meta: Arc::clone(&base.meta),
+            heartbeats: Arc::clone(&base.heartbeats),
+            shared_clock: Arc::clone(&base.shared_clock),
+            health: Arc::clone(&base.health),
+            corruption: Arc::clone(&base.corruption),
+            usages: Arc::clone(&base.usages),
+            clocks: Arc::clone(clocks),
+            reports: Arc::clone(reports),
+            differences: Arc::clone(differences),
+            rollback: Arc::clone(rollback),
+            finalizer: Arc::clone(finalizer),
+            recovery: Arc::clone(recovery),
+        }
+    }
+}

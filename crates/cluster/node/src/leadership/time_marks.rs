@@ -1,0 +1,470 @@
+//! Time marks: a key that was shown as expired stays expired after a change of leadership, whatever
+//! the clock of the new leader shows.
+//!
+//! ```text
+//!  clock of the leader ──now──────▶ mark, in the shard's log
+//!                        shown as expired up to here at most
+//!  clock of the next leader:        ├─▶ starts at the mark, or later
+//! ```
+//!
+//! A leader shows keys as expired by its own clock, but never beyond the *time mark* of the shard.
+//! The mark is replicated, and the leader keeps it about a second ahead. The clock of a node stops
+//! at the earliest mark of the shards that it leads.
+//!
+//! Before a new leader answers, its clock and the mark must agree:
+//! - If the clock is behind, it is raised to the mark.
+//! - If the clock is ahead, the mark is raised through the log, and so are the marks of the other
+//!   shards that the node leads: they share its clock.
+//!
+//! A leader without contact to a majority cannot raise the mark. Once the mark has passed, it takes
+//! over again before it answers, even in the same term.
+//!
+//! All nodes have [the same clock](crate::shared_clock), up to some milliseconds, so a mark is
+//! never far ahead. If one is, it was set by a node that had no other clock to compare with. The
+//! new leader then removes the keys that may have been shown as expired, and sets the mark back.
+//!
+//! Before a transfer of leadership, the old leader waits until its clock has reached the mark. So
+//! no key expires early.
+//!
+//! A mark also *covers* the time up to the [next deadline](super::deadlines) of its shard, as no
+//! further key expires before that. So the clock stops only there, and an idle shard writes no marks.
+//!
+//! A key that is written to an idle shard, or is the first one with a deadline, may be shown as expired
+//! without a mark for up to [`INTERVAL`]; an election takes longer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth::{KeyspaceInfo, KvStore, ScanPosition, UnixMillis, WriteBatch};
+use aryavarth_replication::{Basis, Group, Timeout, Timing, split};
+use aryavarth_topology::reserved::changes_head;
+use aryavarth_topology::{CHANGES, META_GROUP, ShardId, ShardMap, log_group};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
+
+use crate::error::NodeError;
+use crate::leadership::deadlines::{Deadlines, ExpiringShards};
+use crate::local_shards::LocalShards;
+use crate::timeouts::PROMPT_TIMEOUT;
+use crate::{planted, reserved};
+
+/// Interval between two checks of the marks.
+pub const INTERVAL: Duration = Duration::from_millis(200);
+/// How far ahead of the clock a mark is set: no longer than a shard is without a leader after a
+/// failure.
+const LEAD: Timeout = Timeout::from_millis(1200);
+/// A new leader raises its clock to the mark, so keys expire early. If a long `cluster-timeout` makes
+/// that more than this, it waits first.
+const MAX_JUMP: Duration = Duration::from_millis(1200);
+/// A mark is set again when less than this is left.
+const LEAST: Timeout = Timeout::from_millis(700);
+/// A mark that is further ahead was set by a wrong clock. Longer than [`LEAD`] with any
+/// `cluster-timeout`, as nodes may differ in that.
+const FARTHEST: Duration = Duration::from_secs(15);
+/// Number of keys removed at once after a wrong clock.
+const REMOVED_AT_ONCE: usize = 1000;
+/// Delay before a new leader tries again to set a mark.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// The time marks of the shards on this node.
+#[derive(Debug)]
+pub struct TimeMarks {
+    store: KvStore,
+    shards: Arc<LocalShards>,
+    timing: Timing,
+    deadlines: Deadlines,
+    /// Held while the led shards are read and the clock is set accordingly.
+    setting: Mutex<()>,
+    /// By shard, the latest mark proposed here. A mark never goes back, even if proposals overlap.
+    proposed: Mutex<BTreeMap<ShardId, UnixMillis>>,
+    /// Shards that are about to be transferred. Their marks are not raised.
+    leaving: Mutex<BTreeSet<ShardId>>,
+    /// By shard, the current term and the mark at its beginning. Earlier leaders showed nothing
+    /// later as expired.
+    found: Mutex<BTreeMap<ShardId, (u64, UnixMillis)>>,
+    /// Shards that this node may lead without having taken over.
+    unready: Mutex<BTreeSet<ShardId>>,
+    /// The number of marks that were read from the store.
+    #[cfg(test)]
+    pub reads: std::sync::atomic::AtomicU64,
+}
+
+/// A shard whose mark is not raised until this is dropped.
+pub struct Leaving<'m> {
+    marks: &'m TimeMarks,
+    shard: ShardId,
+}
+
+impl Drop for Leaving<'_> {
+    fn drop(&mut self) {
+        self.marks.leaving().remove(&self.shard);
+    }
+}
+
+/// What is left to do before this node may answer for a shard.
+enum TakeOver {
+    Done,
+    /// Set these marks.
+    After(Vec<(ShardId, UnixMillis)>),
+    /// Set this mark back: it is far ahead.
+    AfterReset(UnixMillis),
+    /// Wait until the nodes agree on the time, or the mark is near.
+    Later,
+}
+
+/// A shard that this node leads but cannot answer for.
+#[derive(Debug)]
+pub struct Refused {
+    pub shard: ShardId,
+    pub term: u64,
+    pub why: NodeError,
+}
+
+impl TimeMarks {
+    pub fn new(store: KvStore, shards: Arc<LocalShards>, timing: Timing) -> TimeMarks {
+        TimeMarks {
+            deadlines: Deadlines::new(store.clone(), Arc::clone(&shards)),
+            store,
+            shards,
+            timing,
+            setting: Mutex::default(),
+            proposed: Mutex::default(),
+            leaving: Mutex::default(),
+            found: Mutex::default(),
+            unready: Mutex::default(),
+            #[cfg(test)]
+            reads: 0.into(),
+        }
+    }
+
+    /// The mark at the beginning of a term; `mark` is the current one.
+    fn found_in(&self, shard: ShardId, term: u64, mark: UnixMillis) -> UnixMillis {
+        let mut found = self.found.lock();
+        let (in_term, first) = found.entry(shard).or_insert((term, mark));
+        if *in_term != term {
+            (*in_term, *first) = (term, mark);
+        }
+        *first
+    }
+
+    fn leaving(&self) -> MutexGuard<'_, BTreeSet<ShardId>> {
+        self.leaving.lock()
+    }
+
+    /// Waits until the clock reaches the shard's mark, where the next leader's clock starts.
+    /// Otherwise keys would expire early. This node answers meanwhile.
+    pub async fn run_out(&self, shard: ShardId) -> Leaving<'_> {
+        // No election separates the two leaders, so even the shortest lifetime needs a mark.
+        let is_idle = self.mark_or_none(shard) < self.ahead(Duration::ZERO);
+        if is_idle && self.store.may_expire() && self.shards.of(shard).is_ready() {
+            let next = self.store.now().max(self.ahead(self.timing.of(LEAST)));
+            self.set(vec![(shard, next)]).await;
+        }
+        self.leaving().insert(shard);
+        let leaving = Leaving { marks: self, shard };
+        let deadline = Instant::now() + self.timing.of(LEAD);
+        let is_due = || self.ahead(Duration::ZERO) >= self.mark_or_none(shard);
+        while self.shards.of(shard).is_ready() && !is_due() && Instant::now() < deadline {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        leaving
+    }
+
+    fn setting(&self) -> MutexGuard<'_, ()> {
+        self.setting.lock()
+    }
+
+    /// Lets this node answer for a shard that it leads in `term`, once everything shown as expired
+    /// will stay so. Also returns when the term has ended.
+    ///
+    /// # Errors
+    /// If a mark cannot be read.
+    pub async fn take_over(&self, group: &Group, term: u64) -> Result<(), NodeError> {
+        let shard = group.shard();
+        loop {
+            match self.try_to_take_over(shard, term)? {
+                TakeOver::Done => return Ok(()),
+                TakeOver::After(marks) => self.set(marks).await,
+                TakeOver::AfterReset(mark) => self.reset(shard, mark).await?,
+                TakeOver::Later => {}
+            }
+            // A leader that has lost contact to the majority may regain it.
+            let leads = {
+                let leadership = group.leadership();
+                let now = leadership.borrow();
+                now.ready && now.term.0 == term
+            };
+            if !leads {
+                return Ok(());
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Takes over, or returns what to do first.
+    fn try_to_take_over(&self, shard: ShardId, term: u64) -> Result<TakeOver, NodeError> {
+        let _setting = self.setting();
+        let local = self.shards.of(shard);
+        if shard == META_GROUP {
+            local.note_ready(term);
+            return Ok(TakeOver::Done);
+        }
+        self.unready.lock().insert(shard);
+        if !self.store.clock().is_set() {
+            return Ok(TakeOver::Later);
+        }
+        // Learn of splits first: this node must not answer for slots that another shard owns now.
+        if !planted::split_is_not_noticed() {
+            self.shards.slots().open(split::split_off(&self.store, shard)?);
+        }
+        let mark = self.mark(shard)?.unwrap_or_default();
+        if mark > self.ahead(FARTHEST) {
+            return Ok(TakeOver::AfterReset(mark));
+        }
+        let found = self.found_in(shard, term, mark);
+        if found > self.ahead(MAX_JUMP) && found <= self.ahead(self.timing.of(LEAD)) {
+            return Ok(TakeOver::Later);
+        }
+        if !self.store.may_expire() {
+            self.store.clock().raise(found);
+            local.note_ready(term);
+            return Ok(TakeOver::Done);
+        }
+        // Many shards may be taken over at once, so the other marks are read only when needed.
+        let least = self.store.now().max(found).max(self.ahead(Duration::ZERO));
+        if mark < least {
+            return Ok(TakeOver::After(vec![(shard, least.max(self.ahead(self.timing.of(LEAD))))]));
+        }
+        // The clock must not pass the mark while it is being checked.
+        let mut marks = self.ready_marks();
+        marks.retain(|(other, _)| *other != shard);
+        let lowest = marks.iter().map(|(_, mark)| *mark).min().unwrap_or(mark).min(mark);
+        self.store.clock().set_ceiling(Some(lowest));
+        // Includes the running clock: otherwise this node's time would stand still until the next
+        // mark is set.
+        let least = self.store.now().max(found).max(self.ahead(Duration::ZERO));
+        marks.retain(|(other, mark)| *mark >= least || !self.retire(*other));
+        let all = marks.into_iter().chain([(shard, mark)]);
+        let behind: Vec<_> = all.filter(|(_, mark)| *mark < least).collect();
+        if behind.is_empty() {
+            self.store.clock().raise(found);
+            local.note_ready(term);
+            return Ok(TakeOver::Done);
+        }
+        let next = least.max(self.ahead(self.timing.of(LEAD)));
+        // The takeover of another shard may have proposed them already.
+        let proposed = self.proposed.lock();
+        let lacking =
+            behind.into_iter().filter(|(it, _)| proposed.get(it).is_none_or(|mark| *mark < least));
+        Ok(TakeOver::After(lacking.map(|(shard, _)| (shard, next)).collect()))
+    }
+
+    /// Removes the keys that a wrong clock has shown as expired up to `mark`, and sets the mark
+    /// back.
+    async fn reset(&self, shard: ShardId, mark: UnixMillis) -> Result<(), NodeError> {
+        let now = self.ahead(Duration::ZERO);
+        log_group!(
+            ERROR,
+            shard,
+            ahead_seconds = (mark.0 - now.0) / 1000,
+            "a node with a wrong clock was the leader: removing keys that it showed as expired"
+        );
+        for KeyspaceInfo { name, kind, .. } in self.store.estimated_keyspaces() {
+            let keyspace = self.store.keyspace(&name, kind)?;
+            let mut position = Some(ScanPosition::START);
+            while let Some(from) = position {
+                let mut batch = WriteBatch::new();
+                let scanned = keyspace.scan(from, REMOVED_AT_ONCE, |entry| {
+                    let is_due = entry.expires_at.is_some_and(|at| at <= mark);
+                    if is_due && reserved::group_of(self.shards.slots(), entry.key) == shard {
+                        batch.in_keyspace(entry.keyspace).remove(entry.key);
+                    }
+                })?;
+                if !batch.is_empty() && reserved::has_changes_head(&self.store, shard)? {
+                    // These removals are not recorded.
+                    batch.in_keyspace(CHANGES.number).remove(changes_head(shard));
+                }
+                if !batch.is_empty() && !self.propose(shard, batch).await {
+                    return Ok(());
+                }
+                position = scanned.next;
+            }
+        }
+        let next = self.ahead(self.timing.of(LEAD));
+        self.proposed.lock().insert(shard, next);
+        self.found.lock().remove(&shard);
+        let mut batch = WriteBatch::new();
+        batch.set(reserved::clock_key(shard), next.0.to_le_bytes());
+        self.propose(shard, batch).await;
+        Ok(())
+    }
+
+    /// Writes to a shard that this node leads. Returns whether it succeeded.
+    async fn propose(&self, shard: ShardId, batch: WriteBatch) -> bool {
+        let Some(group) = self.shards.of(shard).group() else { return false };
+        let Some(lease) = group.lease() else { return false };
+        group.propose(Arc::new(batch), Basis::Term(lease.term)).await.is_ok()
+    }
+
+    /// Whether this node leads a shard and waits for its clock to be set.
+    pub fn is_awaited(&self) -> bool {
+        if self.store.clock().is_set() {
+            return false;
+        }
+        let mut shards = self.shards.slots().map().into_iter().flat_map(ShardMap::shards);
+        shards.any(|shard| self.shards.of(shard).unready_term().is_some())
+    }
+
+    /// Takes over all led shards again, because the clock was wrong.
+    pub fn retire_all(&self) {
+        let _setting = self.setting();
+        self.store.clock().set_ceiling(None);
+        self.deadlines.start_over();
+        for (shard, _) in self.ready_marks() {
+            self.shards.of(shard).retire();
+            self.unready.lock().insert(shard);
+        }
+    }
+
+    /// Raises the marks of the led shards that are nearly due. Returns the shards that this node
+    /// cannot answer for.
+    pub async fn keep(&self) -> Vec<Refused> {
+        self.deadlines.update(self.store.now().max(self.ahead(self.timing.of(LEAD))));
+        if !self.store.clock().is_set() {
+            return self.take_over_again().await;
+        }
+        if !self.store.may_expire() {
+            self.store.clock().set_ceiling(None);
+            return self.take_over_again().await;
+        }
+        let now = self.store.now();
+        let (least, next) =
+            (now.max(self.ahead(self.timing.of(LEAST))), now.max(self.ahead(self.timing.of(LEAD))));
+        let leaving = self.leaving().clone();
+        let expiring = self.deadlines.expiring_by(least).shards;
+        let staying = expiring.difference(&leaving).copied();
+        let led = staying.filter(|shard| self.shards.of(*shard).lease().is_some());
+        let led = led.filter(|shard| self.covered(*shard) < least);
+        self.set(led.map(|shard| (shard, next)).collect()).await;
+        self.limit_clock();
+        self.take_over_again().await
+    }
+
+    /// Lets the clock run up to the earliest time that the marks of the led shards cover. A mark that
+    /// could not be raised therefore stops the clock, unless its shard has no lease and is retired.
+    fn limit_clock(&self) {
+        let _setting = self.setting();
+        let now = self.ahead(Duration::ZERO);
+        let least = self.store.now().max(self.ahead(self.timing.of(LEAST)));
+        let ExpiringShards { mut shards, others_until } = self.deadlines.expiring_by(least);
+        shards.extend(self.leaving().iter().filter(|shard| **shard != META_GROUP));
+        let ready = shards.into_iter().filter(|shard| self.shards.of(*shard).is_ready());
+        let marks = ready.map(|shard| (shard, self.covered(shard)));
+        let marks = marks.filter(|(shard, mark)| *mark >= now || !self.retire(*shard));
+        let earliest = marks.map(|(_, mark)| mark).min();
+        let others_until = others_until.filter(|_| self.ready_shards().next().is_some());
+        self.store.clock().set_ceiling(earliest.into_iter().chain(others_until).min());
+    }
+
+    /// The time up to which the mark of a shard lets the clock run.
+    fn covered(&self, shard: ShardId) -> UnixMillis {
+        let mark = self.mark_or_none(shard);
+        if self.leaving().contains(&shard) { mark } else { self.deadlines.covered_by(shard, mark) }
+    }
+
+    /// Returns the shards that this node may answer for, now or once it has contact to a majority again.
+    fn ready_shards(&self) -> impl Iterator<Item = ShardId> + '_ {
+        let shards = self.shards.slots().map().into_iter().flat_map(ShardMap::shards);
+        shards.filter(|shard| self.shards.of(*shard).is_ready())
+    }
+
+    /// Returns the time that the mark of each [ready shard](TimeMarks::ready_shards) covers.
+    fn ready_marks(&self) -> Vec<(ShardId, UnixMillis)> {
+        self.ready_shards().map(|shard| (shard, self.covered(shard))).collect()
+    }
+
+    /// Requires a new takeover of a shard whose mark cannot be raised now: it would stop the clock
+    /// for all other shards. Returns whether that was necessary.
+    fn retire(&self, shard: ShardId) -> bool {
+        let local = self.shards.of(shard);
+        let has_no_lease = local.lease().is_none();
+        if has_no_lease {
+            local.retire();
+            self.unready.lock().insert(shard);
+        }
+        has_no_lease
+    }
+
+    /// The shards that this node leads without having taken over, with a lease or not.
+    fn unready_shards(&self) -> BTreeSet<ShardId> {
+        let mut unready = self.unready.lock();
+        unready.retain(|shard| {
+            let local = self.shards.of(*shard);
+            !local.is_ready() && local.group().is_some_and(|group| group.is_leader())
+        });
+        unready.clone()
+    }
+
+    /// Takes over shards that are still led here but were not answered for. Returns those that
+    /// cannot be taken over.
+    async fn take_over_again(&self) -> Vec<Refused> {
+        let mut refused = Vec::new();
+        for shard in self.unready_shards() {
+            let Some(term) = self.shards.of(shard).unready_term() else { continue };
+            match self.try_to_take_over(shard, term) {
+                Ok(TakeOver::After(marks)) => self.set(marks).await,
+                Ok(TakeOver::AfterReset(mark)) => {
+                    if let Err(why) = self.reset(shard, mark).await {
+                        refused.push(Refused { shard, term, why });
+                    }
+                }
+                Ok(TakeOver::Done | TakeOver::Later) => {}
+                Err(why) => refused.push(Refused { shard, term, why }),
+            }
+        }
+        refused
+    }
+
+    /// The running clock plus `span`. Not counted from the node's time, which may have been raised
+    /// to an earlier mark: each failover would move it further ahead.
+    fn ahead(&self, span: Duration) -> UnixMillis {
+        UnixMillis(self.store.clock().running().0 + span.as_millis() as u64)
+    }
+
+    pub(crate) fn mark(&self, shard: ShardId) -> Result<Option<UnixMillis>, NodeError> {
+        #[cfg(test)]
+        self.reads.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let record = self.store.get(reserved::clock_key(shard))?;
+        let millis = record.and_then(|bytes| Some(u64::from_le_bytes(bytes.try_into().ok()?)));
+        Ok(millis.map(UnixMillis))
+    }
+
+    /// The mark of a shard; 0 if it has none or it cannot be read.
+    fn mark_or_none(&self, shard: ShardId) -> UnixMillis {
+        self.mark(shard).ok().flatten().unwrap_or_default()
+    }
+
+    /// Proposes marks, and waits a short time until they are set.
+    async fn set(&self, marks: Vec<(ShardId, UnixMillis)>) {
+        let propose = |(shard, mark): (ShardId, UnixMillis)| {
+            let group = self.shards.of(shard).group()?;
+            let lease = group.lease()?;
+            let mut proposed = self.proposed.lock();
+            let latest = proposed.entry(shard).or_default();
+            let mark = mark.max(*latest);
+            *latest = mark;
+            let mut batch = WriteBatch::new();
+            batch.set(reserved::clock_key(shard), mark.0.to_le_bytes());
+            Some(group.propose(Arc::new(batch), Basis::Term(lease.term)))
+        };
+        let proposed: Vec<_> = marks.into_iter().filter_map(propose).collect();
+        let all = async {
+            for one in proposed {
+                // The caller checks which ones are set.
+                let _ = one.await;
+            }
+        };
+        let _ = tokio::time::timeout(self.timing.of(PROMPT_TIMEOUT), all).await;
+    }
+}

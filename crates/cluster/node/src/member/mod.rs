@@ -1,0 +1,382 @@
+//! A node that belongs to a cluster: creates its parts, and starts their tasks.
+//!
+//! Each part owns its state, and holds the lower parts that it uses. No part names the member.
+//!
+//! | file | what |
+//! |---|---|
+//! | `requests.rs` | passes each request of another node to the part that answers it |
+//! | `founding.rs` | the first node founds the cluster |
+//! | `report.rs` | `CLUSTER STATUS`: all nodes and shards with their figures |
+//! | `operations.rs` | what the node and its server ask of a member |
+//!
+//! # Invariant
+//! - No lock is held across an `await`, except those of `tokio`.
+
+mod founding;
+mod operations;
+mod report;
+mod requests;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use aryavarth_replication::{EngineStore, Identity, Node, NodeConfig, PeerHandler, Roster, Timing};
+use aryavarth_topology::{META_GROUP, NodeId, Topology};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::base::Base;
+use crate::context::NodeContext;
+use crate::corruption::{CorruptionReports, Repairs};
+use crate::error::NodeError;
+use crate::files::identity_file::{IdentityFile, Phase, StoreContent};
+use crate::files::saved_topology;
+use crate::files::version_file::VersionFile;
+use crate::health::disk_speed::DiskSpeed;
+use crate::health::local::LocalHealth;
+use crate::health::packet_loss::PacketLossWatcher;
+use crate::heartbeat::prober::PeerProber;
+use crate::heartbeat::sender::{self, HeartbeatSender};
+use crate::heartbeat::service::HeartbeatService;
+use crate::knowledge::{Knowledge, Known};
+use crate::leadership::fitness::Fitness;
+use crate::leadership::reports::LeaderReports;
+use crate::leadership::takeover::TimeMarkKeeper;
+use crate::leadership::time_marks::TimeMarks;
+use crate::leadership::transfer::{FitnessWatcher, Transfers};
+use crate::member::requests::PeerRequestHandler;
+use crate::membership::accidental_cluster::AccidentalClusterDetector;
+use crate::membership::addresses::AddressGuard;
+use crate::meta_client::MetaClient;
+use crate::meta_group::{MetaGroup, fill, stored_topology};
+use crate::options::ClusterOptions;
+use crate::own_heartbeats::Heartbeats;
+use crate::peers::Peers;
+use crate::placement::reconciler::Reconciler;
+use crate::placement::service::PlacementService;
+use crate::recovery::fencing::Fencer;
+use crate::recovery::service::RecoveryService;
+use crate::repair::comparison::Comparer;
+use crate::repair::differences::Differences;
+use crate::repair::quarantine::Quarantiner;
+use crate::repair::repairer::Repairer;
+use crate::repair::replacement_request::ReplacementSeeker;
+use crate::repair::rollback::{self, LogPositions, RollbackDetector};
+use crate::repair::scrub::Scrubber;
+use crate::repair::service::RepairService;
+use crate::shards::follower_reads::FollowerReads;
+use crate::shards::log_purge::LogPurger;
+use crate::shards::replicas::ReplicaMaintainer;
+use crate::shards::service::ReplicaService;
+use crate::shards::splitting::{self, SplitAdopter};
+use crate::shards::startup_catch_up::StartupCatchUp;
+use crate::shared_clock::SharedClock;
+use crate::tasks::spawn;
+use crate::upgrade::finalization::Finalizer;
+use crate::usage::UsageMeter;
+use crate::{exclusion, reserved};
+
+/// A node that belongs to a cluster. A part uses only parts that are listed before it.
+pub struct Member {
+    base: Base,
+    /// The times up to which shards led here may show keys as expired.
+    clocks: Arc<TimeMarks>,
+    transfers: Arc<Transfers>,
+    reports: Arc<LeaderReports>,
+    addresses: Arc<AddressGuard>,
+    rollback: Arc<RollbackDetector>,
+    finalizer: Arc<Finalizer>,
+    follower_reads: Arc<FollowerReads>,
+    replicas: Arc<ReplicaService>,
+    repair: Arc<RepairService>,
+    heartbeat: Arc<HeartbeatService>,
+    placement: Arc<PlacementService>,
+    recovery: Arc<RecoveryService>,
+}
+
+impl fmt::Debug for Member {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Member").field("identity", &self.base.identity).finish_non_exhaustive()
+    }
+}
+
+impl Member {
+    /// Starts the member that the identity file names. `reported` is a topology that another node has
+    /// just sent.
+    pub(crate) async fn start(
+        context: NodeContext,
+        identity_file: IdentityFile,
+        reported: Option<Topology>,
+    ) -> Result<Arc<Member>, NodeError> {
+        let Phase::Member { cluster, node, shards, replicas } = identity_file.phase else {
+            return Err(NodeError::NoCluster);
+        };
+        if replicas != StoreContent::Nothing && !context.store.is_replicated() {
+            let directory = context.options.data_dir.directory().to_owned();
+            return Err(NodeError::LostStore { node, directory });
+        }
+        let identity = Identity { cluster, node, incarnation: identity_file.incarnation };
+        if replicas == StoreContent::Corrupt {
+            context.store.note_hidden_keys();
+        }
+        context.shards.slots().set_sharding(shards);
+        Member::assemble(context, identity_file, identity, reported).await
+    }
+
+    /// Creates the member, and opens the groups that the store has.
+    async fn assemble(
+        context: NodeContext,
+        identity_file: IdentityFile,
+        identity: Identity,
+        reported: Option<Topology>,
+    ) -> Result<Arc<Member>, NodeError> {
+        context.shards.slots().most().ok_or(NodeError::NoCluster)?;
+        let options = Arc::clone(&context.options);
+        let log_at_start = rollback::end_of_log(&context.store)?.0;
+        let positions = LogPositions::read(&options.data_dir, identity.cluster);
+        let roster = Roster::default();
+        roster.exclude(exclusion::read(&options.data_dir, identity.cluster)?);
+        if roster.is_excluded(identity.node) {
+            return Err(NodeError::Refused(exclusion::notice(identity.node)));
+        }
+        let stored = match stored_topology(&context.store) {
+            // Other nodes send the topology, and replace a corrupt replica.
+            Err(error) if error.is_lost_topology() => {
+                tracing::error!(%error, "the topology cannot be read");
+                None
+            }
+            stored => stored?,
+        };
+        let known = [reported, stored, saved_topology::read(&options.data_dir)];
+        // The file may be left over from another cluster.
+        let known = known.into_iter().flatten().filter(|it| it.cluster().0 == identity.cluster.0);
+        let known = known.max_by_key(Topology::epoch);
+        let version_file = VersionFile::open(&options)?;
+        if let Some(topology) = &known {
+            options.newest_version.check_runs_in(topology.version())?;
+            fill(&roster, topology);
+            context.shards.slots().open(topology.shards().shards());
+        }
+        let watchdog = context.host.watchdog();
+        let config = NodeConfig {
+            identity,
+            secret: options.secret.clone(),
+            listen: options.peer,
+            timing: options.raft_timing(),
+            tls: options.tls.clone(),
+            roster,
+            watchdog: Arc::clone(&watchdog),
+        };
+        let questions = Arc::new(PeerRequestHandler::default());
+        let split = Arc::<Notify>::default();
+        let repairs = Arc::<Repairs>::default();
+        let disk_speed = Arc::<DiskSpeed>::default();
+        let sharding = identity_file.phase.sharding().ok_or(NodeError::NoCluster)?;
+        let store = observed_store(&context, &repairs, &disk_speed);
+        let store = splitting::follow_splits(store, context.shards.slots(), sharding, &split)?;
+        let handler = Some(Arc::clone(&questions) as Arc<dyn PeerHandler>);
+        let node = Arc::new(start_node(&options, config, &store, handler).await?);
+        let meta_group = node.group(META_GROUP).ok();
+        let meta_term_at_start = meta_group.map_or(0, |it| it.status().leadership.term.0);
+        let run = options.data_dir.draw();
+        let shared_clock = Arc::new(SharedClock::new(context.store.clone(), options.timing));
+        let clocks = Arc::new(TimeMarks::new(
+            context.store.clone(),
+            Arc::clone(&context.shards),
+            options.timing,
+        ));
+        let (lifetime, identity_file) = (Arc::default(), Arc::new(Mutex::new(identity_file)));
+        let knowledge = Arc::new(Knowledge::new(identity.node, options.timing, &context.views));
+        let peers = Arc::new(Peers::new(&node, &knowledge));
+        let meta = Arc::new(MetaGroup::new(&context, &node, &knowledge, &peers, version_file));
+        let health = Arc::new(LocalHealth::new(
+            &context,
+            &node,
+            &lifetime,
+            &shared_clock,
+            &disk_speed,
+            watchdog,
+        ));
+        let corruption = CorruptionReports::new(&context, &knowledge, &repairs, &identity_file);
+        let rollback = RollbackDetector::new(&context, &node, &knowledge, positions, log_at_start);
+        let heartbeats = Arc::new(Heartbeats::new(run, meta_term_at_start));
+        let base = Base {
+            meta_client: Arc::new(MetaClient::new(&knowledge, &peers, &meta, &heartbeats)),
+            corruption: Arc::new(corruption),
+            usages: Arc::default(),
+            data: store,
+            context,
+            identity,
+            identity_file,
+            node,
+            lifetime,
+            knowledge,
+            peers,
+            meta,
+            heartbeats,
+            shared_clock,
+            health,
+        };
+        let member = Arc::new(Member::on(base, clocks, Arc::new(rollback), &split));
+        member.base.meta_client.set_responder(Arc::<Member>::downgrade(&member));
+        // The host takes its first topology for the state before the restart. The meta group, which
+        // is followed from here on, may begin with an older one.
+        if let Some(topology) = &known {
+            member.base.context.host.adopt(topology);
+        }
+        questions.begin(&member);
+        for group in member.base.node.groups() {
+            member.replicas.follow_group(&group);
+        }
+        if let Some(topology) = known {
+            member.base.meta.note_topology(topology);
+        }
+        Ok(member)
+    }
+
+    /// Creates the higher parts.
+    fn on(
+        base: Base,
+        clocks: Arc<TimeMarks>,
+        rollback: Arc<RollbackDetector>,
+        split: &Arc<Notify>,
+    ) -> Member {
+        let Base { context, node, knowledge, peers, meta, health, .. } = &base;
+        let fitness = Fitness::new(knowledge, peers, health);
+        let transfers = Arc::new(Transfers::new(context, node, &clocks, fitness));
+        let reports = Arc::new(LeaderReports::new(&base, &transfers));
+        let differences = Arc::new(Differences::read(context, knowledge.id()));
+        let finalizer = Arc::new(Finalizer::new(context, knowledge, meta, peers));
+        let replicas = Arc::new(ReplicaService::new(&base, &clocks, split));
+        let addresses = Arc::new(AddressGuard::new(context, base.identity, node, knowledge));
+        let recovery = Arc::new(RecoveryService::new(&base, &addresses, &clocks, &replicas));
+        let heartbeat = HeartbeatService::new(
+            &base,
+            &clocks,
+            &reports,
+            &differences,
+            &rollback,
+            &finalizer,
+            &recovery,
+        );
+        let placement = PlacementService::new(&base, &transfers, &reports, &replicas, &finalizer);
+        Member {
+            follower_reads: Arc::new(FollowerReads::new(context, node, knowledge, peers)),
+            repair: Arc::new(RepairService::new(&base, &transfers, &differences)),
+            heartbeat: Arc::new(heartbeat),
+            placement: Arc::new(placement),
+            base,
+            clocks,
+            transfers,
+            reports,
+            addresses,
+            rollback,
+            finalizer,
+            replicas,
+            recovery,
+        }
+    }
+
+    /// Starts the background tasks. `contacts` are the peer addresses that the operator gave.
+    pub(crate) fn begin(&self, contacts: &Arc<[String]>) {
+        let Base { context, node, lifetime, knowledge, peers, health, .. } = &self.base;
+        let Base { corruption, usages, .. } = &self.base;
+        let Member { clocks, transfers, follower_reads, .. } = self;
+        let repairs = &corruption.repairs;
+        self.addresses.begin(contacts);
+        spawn(HeartbeatSender::new(&self.heartbeat, contacts).run());
+        spawn(PeerProber::new(&self.heartbeat).run());
+        spawn(ReplicaMaintainer::new(&self.replicas).run());
+        spawn(SplitAdopter::new(&self.replicas).run());
+        spawn(UsageMeter::new(lifetime, context, node, knowledge, usages).run());
+        spawn(LogPurger::new(lifetime, context, node, usages).run());
+        spawn(Arc::clone(&self.rollback).save_positions(Arc::clone(lifetime)));
+        spawn(TimeMarkKeeper::new(lifetime, node, knowledge, clocks, transfers, corruption).run());
+        spawn(FitnessWatcher::new(lifetime, health, transfers).run());
+        spawn(PacketLossWatcher::new(lifetime, node, knowledge, peers, health).run());
+        spawn(Scrubber::new(lifetime, context, repairs, corruption).run());
+        spawn(Repairer::new(&self.repair).run());
+        spawn(Comparer::new(&self.repair).run());
+        spawn(Quarantiner::new(lifetime, context, node, repairs, corruption, health).run());
+        spawn(ReplacementSeeker::new(&self.repair).run());
+        spawn(Reconciler::new(&self.placement).run());
+        spawn(Fencer::new(&self.recovery, contacts).run());
+        spawn(Arc::clone(&self.finalizer).run(Arc::clone(lifetime)));
+        if knowledge.is_alone() {
+            spawn(
+                AccidentalClusterDetector::new(lifetime, context, node, knowledge, contacts).run(),
+            );
+        }
+        // No service manager waits until a simulated node is ready.
+        #[cfg(feature = "simulated-cluster")]
+        if self.base.context.options.simulated.is_some() {
+            return;
+        }
+        health.behind.store(self.base.node.groups().len().max(1), Ordering::Relaxed);
+        spawn(StartupCatchUp::new(lifetime, node, knowledge, health, follower_reads).run());
+    }
+
+    /// Transfers all leaderships, as before a stop.
+    pub async fn transfer_all_leaderships(&self) {
+        sender::announce_leaving(&self.heartbeat).await;
+        self.transfers.transfer_all().await;
+    }
+
+    /// Stops all groups.
+    pub(crate) async fn stop(&self) {
+        self.base.lifetime.stopping.send_replace(true);
+        self.base.node.shutdown().await;
+    }
+
+    pub fn id(&self) -> NodeId {
+        self.base.identity.node
+    }
+
+    /// Returns the replication traffic of this node since the previous call.
+    pub fn take_traffic(&self) -> aryavarth_replication::Traffic {
+        self.base.node.take_traffic()
+    }
+
+    pub fn timing(&self) -> Timing {
+        self.base.context.options.timing
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.base.knowledge.lock()
+    }
+}
+
+/// Starts the Raft groups, and the connections to other nodes.
+async fn start_node(
+    options: &ClusterOptions,
+    config: NodeConfig,
+    store: &EngineStore,
+    forwarded: Option<Arc<dyn PeerHandler>>,
+) -> Result<Node, NodeError> {
+    #[cfg(feature = "simulated-cluster")]
+    if let Some(simulated) = &options.simulated {
+        return simulated.start(config, store, forwarded).await;
+    }
+    let _ = options;
+    Ok(Node::start(config, Arc::new(store.clone()), forwarded).await?)
+}
+
+/// The store for the Raft groups. It reports corruption, and the duration of syncs.
+fn observed_store(
+    context: &NodeContext,
+    repairs: &Arc<Repairs>,
+    disk_speed: &Arc<DiskSpeed>,
+) -> EngineStore {
+    let (alarm, host) = (Arc::clone(repairs), Arc::clone(&context.host));
+    let measured = Arc::clone(disk_speed);
+    reserved::store_of_groups(context.store.clone(), context.shards.slots())
+        .with_alarm(Arc::new(move || alarm.look()))
+        .with_observer(Arc::new(move |took, outcome| {
+            measured.note(Instant::now(), took);
+            host.note_sync(took, outcome);
+        }))
+}

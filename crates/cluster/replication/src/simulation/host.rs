@@ -1,0 +1,292 @@
+//! The simulated machine of one node: clock, random numbers, pauses and crashes. Its disk and
+//! network are elsewhere.
+//!
+//! ```text
+//!  poll ──▶ Hosted ── killed? never again │ paused? later │ else: this host is current ──▶ the task
+//! ```
+//!
+//! All tasks of a node are spawned through its host. So a request for the time or a random number
+//! while one of them is polled is answered by the host of that node.
+
+use std::cell::RefCell;
+use std::future::Future;
+use std::ops::RangeInclusive;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use aryavarth::disk::sim::Random;
+use aryavarth::planted::{Planted, is_planted};
+use aryavarth_base::clock::install_simulated_clock;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::task::{AbortHandle, JoinHandle};
+use tokio::time::Instant;
+
+use crate::watchdog::Activity;
+
+/// The true rate of a clock, in millionths.
+const MILLION: u128 = 1_000_000;
+/// How often a frozen activity checks whether it may continue.
+const THAW_INTERVAL: Duration = Duration::from_millis(20);
+
+thread_local! {
+    static CURRENT: RefCell<Option<Host>> = const { RefCell::new(None) };
+}
+
+/// The duration of work, in milliseconds.
+#[derive(Clone, Debug)]
+pub struct Pace {
+    /// An fsync.
+    pub sync: RangeInclusive<u64>,
+    /// Other blocking work.
+    pub work: RangeInclusive<u64>,
+}
+
+/// The machine of one node, from the start of its process to its end. Clones share it.
+#[derive(Clone, Debug)]
+pub struct Host(Arc<Mutex<State>>);
+
+#[derive(Debug)]
+struct State {
+    clock: Clock,
+    random: Random,
+    pace: Pace,
+    effect_time: Duration,
+    frozen: Option<Activity>,
+    life: Life,
+    sleepers: Vec<Waker>,
+    tasks: Vec<AbortHandle>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Life {
+    Running,
+    Paused,
+    Killed,
+}
+
+/// A clock that showed `shown` at `at`, with its own rate.
+#[derive(Clone, Copy, Debug)]
+struct Clock {
+    at: Instant,
+    shown: Duration,
+    /// In millionths.
+    rate: u32,
+}
+
+impl Clock {
+    fn now(&self) -> Duration {
+        let passed = self.at.elapsed().as_nanos() * u128::from(self.rate) / MILLION;
+        self.shown + Duration::from_nanos(u64::try_from(passed).unwrap_or(u64::MAX))
+    }
+}
+
+impl Host {
+    /// A machine whose clock shows `shown` and runs at `rate` millionths of the true rate.
+    pub fn new(seed: u64, shown: Duration, rate: u32, pace: Pace) -> Host {
+        install_simulated_clock(|| Host::current().map(|host| host.now()));
+        let clock = Clock { at: Instant::now(), shown, rate };
+        let (sleepers, tasks) = (Vec::new(), Vec::new());
+        let random = Random::new(seed);
+        let state = State {
+            clock,
+            random,
+            pace,
+            effect_time: Duration::ZERO,
+            frozen: None,
+            life: Life::Running,
+            sleepers,
+            tasks,
+        };
+        Host(Arc::new(Mutex::new(state)))
+    }
+
+    /// The host of the task that is being polled.
+    pub fn current() -> Option<Host> {
+        CURRENT.with_borrow(Clone::clone)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock()
+    }
+
+    /// Runs `work` with this host as the current one.
+    pub fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _entered = self.make_current();
+        work()
+    }
+
+    /// Makes this host the current one of this thread, until the guard is dropped.
+    pub fn make_current(&self) -> Entered {
+        Entered(CURRENT.replace(Some(self.clone())))
+    }
+
+    pub fn spawn<F>(&self, task: F) -> JoinHandle<F::Output>
+    where
+        F: Future + Send + 'static,
+        F::Output: Send + 'static,
+    {
+        let handle = tokio::spawn(Hosted { host: self.clone(), task: Some(Box::pin(task)) });
+        let mut state = self.state();
+        if state.life == Life::Killed {
+            handle.abort();
+        }
+        if state.tasks.len() > 256 {
+            state.tasks.retain(|task| !task.is_finished());
+        }
+        state.tasks.push(handle.abort_handle());
+        handle
+    }
+
+    pub fn now(&self) -> Duration {
+        self.state().clock.now()
+    }
+
+    /// Changes the rate of the clock, in millionths.
+    pub fn set_rate(&self, rate: u32) {
+        let mut state = self.state();
+        state.clock = Clock { at: Instant::now(), shown: state.clock.now(), rate };
+    }
+
+    /// Converts a span of its clock to true time. Rounded up: a task that sleeps until a moment
+    /// would otherwise wake before it, without time passing.
+    pub fn true_span(&self, span: Duration) -> Duration {
+        let rate = u128::from(self.state().clock.rate.max(1));
+        let nanoseconds = (span.as_nanos() * MILLION).div_ceil(rate);
+        Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(u64::MAX))
+    }
+
+    pub fn random(&self) -> u64 {
+        self.state().random.u64()
+    }
+
+    /// The duration of the next fsync.
+    pub fn sync_takes(&self) -> Duration {
+        let mut state = self.state();
+        let range = state.pace.sync.clone();
+        state.random.millis(range)
+    }
+
+    /// The duration of the next piece of blocking work.
+    pub fn work_takes(&self) -> Duration {
+        let mut state = self.state();
+        let range = state.pace.work.clone();
+        state.random.millis(range)
+    }
+
+    pub fn set_pace(&self, pace: Pace) {
+        self.state().pace = pace;
+    }
+
+    /// Makes each applied effect take this long, as if it waited for a slow disk.
+    pub fn set_effect_time(&self, time: Duration) {
+        self.state().effect_time = time;
+    }
+
+    /// Waits for the disk before so many effects are applied.
+    pub(crate) async fn await_effects(&self, effects: u64) {
+        let time = self.state().effect_time.mul_f64(effects as f64);
+        if !time.is_zero() {
+            tokio::time::sleep(time).await;
+        }
+    }
+
+    /// Makes one activity hang while all other tasks keep running. `None` lets it continue. The disk, the
+    /// sync thread and the worker can be frozen.
+    pub fn freeze(&self, activity: Option<Activity>) {
+        self.state().frozen = activity;
+    }
+
+    /// Returns once `activity` is not [frozen](Host::freeze).
+    pub async fn wait_while_frozen(&self, activity: Activity) {
+        let is_frozen = || self.state().frozen == Some(activity);
+        while is_frozen() {
+            tokio::time::sleep(THAW_INTERVAL).await;
+        }
+    }
+
+    /// Suspends the machine until it is resumed.
+    pub fn pause(&self) {
+        let mut state = self.state();
+        if state.life == Life::Running {
+            state.life = Life::Paused;
+            if is_planted(Planted::LeaseOnStoppingClock) {
+                let shown = state.clock.now();
+                state.clock = Clock { at: Instant::now(), shown, rate: 0 };
+            }
+        }
+    }
+
+    pub fn resume(&self, rate: u32) {
+        let sleepers = {
+            let mut state = self.state();
+            if state.life != Life::Paused {
+                return;
+            }
+            state.life = Life::Running;
+            state.clock = Clock { at: Instant::now(), shown: state.clock.now(), rate };
+            std::mem::take(&mut state.sleepers)
+        };
+        sleepers.into_iter().for_each(Waker::wake);
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.state().life == Life::Running
+    }
+
+    /// Ends the process: none of its tasks runs again.
+    pub fn kill(&self) {
+        let tasks = {
+            let mut state = self.state();
+            state.life = Life::Killed;
+            std::mem::take(&mut state.tasks)
+        };
+        tasks.iter().for_each(AbortHandle::abort);
+    }
+}
+
+/// Restores the previous host of this thread when it is dropped.
+#[must_use]
+pub struct Entered(Option<Host>);
+
+impl Drop for Entered {
+    fn drop(&mut self) {
+        CURRENT.replace(self.0.take());
+    }
+}
+
+struct Hosted<F> {
+    host: Host,
+    task: Option<Pin<Box<F>>>,
+}
+
+impl<F: Future> Future for Hosted<F> {
+    type Output = F::Output;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+        let host = self.host.clone();
+        {
+            let mut state = host.state();
+            match state.life {
+                Life::Running => {}
+                Life::Paused => {
+                    state.sleepers.push(context.waker().clone());
+                    return Poll::Pending;
+                }
+                Life::Killed => return Poll::Pending,
+            }
+        }
+        match self.task.as_mut() {
+            Some(task) => host.enter(|| task.as_mut().poll(context)),
+            None => Poll::Pending,
+        }
+    }
+}
+
+impl<F> Drop for Hosted<F> {
+    fn drop(&mut self) {
+        let task = self.task.take();
+        self.host.enter(|| drop(task));
+    }
+}

@@ -1,0 +1,94 @@
+//! The databases that a selector allows, in the rules of Valkey 9.1: `alldbs`, `resetdbs`, `db=0,2`.
+
+use std::collections::BTreeSet;
+
+use aryavarth_resp::Arguments;
+use aryavarth_topology::Database;
+use aryavarth_types::integer;
+
+use super::error::RuleError;
+use crate::spec::Spec;
+use crate::spec::flags::{Categories, KeyFlags};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Databases {
+    All,
+    Only(BTreeSet<i64>),
+}
+
+impl Databases {
+    /// The databases after a rule. `None` if the rule is about something else.
+    pub(super) fn of_rule(rule: &[u8]) -> Option<Result<Databases, RuleError>> {
+        match rule.to_ascii_lowercase().as_slice() {
+            b"alldbs" => Some(Ok(Databases::All)),
+            b"resetdbs" => Some(Ok(Databases::Only(BTreeSet::new()))),
+            [b'd', b'b', b'=', list @ ..] => {
+                let numbers = list.split(|byte| *byte == b',').map(parse_number);
+                Some(numbers.collect::<Result<_, _>>().map(Databases::Only))
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether all databases are allowed that a request uses, if its client has selected `selected`.
+    pub(super) fn permit<A: Arguments + ?Sized>(
+        &self,
+        spec: &Spec,
+        arguments: &A,
+        selected: Database,
+    ) -> bool {
+        let Databases::Only(allowed) = self else { return true };
+        let count = arguments.count();
+        let allows_argument = |index: usize| {
+            let number = (index < count).then(|| integer::parse_i64(arguments.argument(index)));
+            number.flatten().is_some_and(|number| allowed.contains(&number))
+        };
+        let allows_selected = allowed.contains(&selected.0.into());
+        match spec.full_name {
+            "select" => allows_argument(1),
+            "swapdb" => allows_argument(1) && allows_argument(2),
+            "move" => allows_selected && allows_argument(2),
+            "copy" => {
+                let is_option =
+                    |index: &usize| arguments.argument(*index).eq_ignore_ascii_case(b"DB");
+                allows_selected && (3..count).filter(is_option).all(|at| allows_argument(at + 1))
+            }
+            "flushall" => false,
+            _ => allows_selected || !uses_data(spec),
+        }
+    }
+
+    pub(super) fn contain(&self, database: Database) -> bool {
+        !matches!(self, Databases::Only(allowed) if !allowed.contains(&database.0.into()))
+    }
+
+    pub(super) fn include(&self, other: &Databases) -> bool {
+        match (self, other) {
+            (Databases::All, _) => true,
+            (Databases::Only(_), Databases::All) => false,
+            (Databases::Only(own), Databases::Only(other)) => own.is_superset(other),
+        }
+    }
+
+    /// The rule. `None` for all databases, so that Redis can read the user, too.
+    pub(super) fn describe(&self) -> Option<Vec<u8>> {
+        let Databases::Only(allowed) = self else { return None };
+        if allowed.is_empty() {
+            return Some(b"resetdbs".to_vec());
+        }
+        let numbers: Vec<String> = allowed.iter().map(i64::to_string).collect();
+        Some(format!("db={}", numbers.join(",")).into_bytes())
+    }
+}
+
+fn parse_number(text: &[u8]) -> Result<i64, RuleError> {
+    let number = str::from_utf8(text).ok().and_then(|text| text.parse::<i64>().ok());
+    let number = number.ok_or(RuleError::Syntax)?;
+    (0..=i32::MAX.into()).contains(&number).then_some(number).ok_or(RuleError::Database)
+}
+
+fn uses_data(spec: &Spec) -> bool {
+    let categories = Categories::KEYSPACE.with(Categories::READ).with(Categories::WRITE);
+    spec.categories.intersects(categories)
+        || spec.key_specs.as_slice().iter().any(|keys| !keys.flags.contains(KeyFlags::NOT_KEY))
+}

@@ -1,0 +1,304 @@
+//! One user: whether it may log in, with which passwords, and its selectors.
+
+use aryavarth_types::glob::SHORT_STEPS;
+
+use super::error::{RuleError, SetUserError};
+use super::password::PasswordDigest;
+use super::selector::Selector;
+use crate::spec::CommandList;
+
+/// A worker compares a key or a channel of this length with all patterns of a user in about a millisecond.
+const LONG_NAME: usize = 1024;
+
+/// Distinguishes users that had the same name at different times.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct UserId(pub(super) u64);
+
+/// A user. It never changes once others can see it.
+#[derive(Clone, Debug)]
+pub struct User {
+    pub(super) id: UserId,
+    name: Box<[u8]>,
+    enabled: bool,
+    /// Any password will do.
+    no_password: bool,
+    sanitizes_payload: bool,
+    passwords: Vec<PasswordDigest>,
+    root: Selector,
+    selectors: Vec<Selector>,
+    /// Whether it may use all channels unless a rule says otherwise: `acl-pubsub-default`.
+    pub(super) starts_with_channels: bool,
+    /// Whether the root selector allows everything. Checked first.
+    unrestricted: bool,
+    /// Whether every command that the user may run may open every key.
+    opens_all_keys: bool,
+}
+
+/// The fields of `ACL GETUSER`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UserDescription {
+    /// `on` or `off`, `nopass`, ...
+    pub flags: Vec<&'static str>,
+    /// The digests, in hexadecimal.
+    pub passwords: Vec<String>,
+    /// The rules at the root.
+    pub root: SelectorDescription,
+    /// Those in parentheses.
+    pub selectors: Vec<SelectorDescription>,
+}
+
+/// The rules of a selector, as they would be given.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SelectorDescription {
+    /// `-@all +get`
+    pub commands: Vec<u8>,
+    /// `~a* %R~b*`
+    pub keys: Vec<u8>,
+    /// `&news`
+    pub channels: Vec<u8>,
+    /// `db=0,2`. `None` for all databases.
+    pub databases: Option<Vec<u8>>,
+}
+
+impl From<&Selector> for SelectorDescription {
+    fn from(selector: &Selector) -> SelectorDescription {
+        SelectorDescription {
+            commands: selector.describe_commands(),
+            keys: selector.describe_keys(),
+            channels: selector.describe_channels(),
+            databases: selector.databases.describe(),
+        }
+    }
+}
+
+impl User {
+    /// A user that may do nothing and cannot log in.
+    pub(super) fn new(id: UserId, name: &[u8]) -> User {
+        User {
+            id,
+            name: name.into(),
+            enabled: false,
+            no_password: false,
+            sanitizes_payload: true,
+            passwords: Vec::new(),
+            root: Selector::new(),
+            selectors: Vec::new(),
+            starts_with_channels: false,
+            unrestricted: false,
+            opens_all_keys: false,
+        }
+    }
+
+    /// The same user, whose selectors begin with all channels.
+    pub(super) fn with_channels(mut self) -> User {
+        self.starts_with_channels = true;
+        self.root = self.new_selector();
+        self
+    }
+
+    fn new_selector(&self) -> Selector {
+        let mut selector = Selector::new();
+        if self.starts_with_channels {
+            selector.allow_all_channels();
+        }
+        selector
+    }
+
+    pub fn name(&self) -> &[u8] {
+        &self.name
+    }
+
+    /// Whether the user can log in. Existing connections go on.
+    pub fn is_enabled(&self) -> bool {
+        self.enabled
+    }
+
+    pub fn needs_no_password(&self) -> bool {
+        self.no_password
+    }
+
+    #[inline]
+    pub fn is_unrestricted(&self) -> bool {
+        self.unrestricted
+    }
+
+    #[inline]
+    pub fn opens_all_keys(&self) -> bool {
+        self.opens_all_keys
+    }
+
+    /// The root first.
+    pub(super) fn all_selectors(&self) -> impl Iterator<Item = &Selector> {
+        std::iter::once(&self.root).chain(&self.selectors)
+    }
+
+    /// Compares with all passwords, and with one that no user has, so that the time shows nothing.
+    pub(super) fn has_password(&self, digest: &PasswordDigest) -> bool {
+        let mut found = PasswordDigest::NOBODYS.matches(digest);
+        for password in &self.passwords {
+            found |= password.matches(digest);
+        }
+        found.into()
+    }
+
+    /// Applies rules in order. `commands` are those that rules can name. After an error, drop the user.
+    pub(super) fn apply_all<R: AsRef<[u8]>>(
+        &mut self,
+        rules: &[R],
+        commands: CommandList,
+    ) -> Result<(), SetUserError> {
+        self.apply_checked(rules, commands, |_| Ok(()))
+    }
+
+    /// As [`apply_all`](User::apply_all), and limits the cost of the patterns. A user from a file may be above
+    /// the limit already, and can still be changed.
+    pub(super) fn apply_of_client<R: AsRef<[u8]>>(
+        &mut self,
+        rules: &[R],
+        commands: CommandList,
+    ) -> Result<(), SetUserError> {
+        let most = self.steps().max(SHORT_STEPS);
+        // A check after each rule also bounds the searches for duplicate patterns.
+        let check = |user: &User| if user.steps() <= most { Ok(()) } else { Err(RuleError::Cost) };
+        self.apply_checked(rules, commands, check)
+    }
+
+    fn apply_checked<R: AsRef<[u8]>>(
+        &mut self,
+        rules: &[R],
+        commands: CommandList,
+        check: impl Fn(&User) -> Result<(), RuleError>,
+    ) -> Result<(), SetUserError> {
+        for rule in merge_selectors(rules)? {
+            let applied = self.apply(&rule, commands).and_then(|()| check(self));
+            applied.map_err(|error| SetUserError::Rule(lossy(&rule), error))?;
+        }
+        self.unrestricted = self.root.allows_everything();
+        let has_all_keys = self.all_selectors().all(Selector::allows_all_keys);
+        self.opens_all_keys = self.unrestricted || has_all_keys;
+        Ok(())
+    }
+
+    /// The steps in which a long name is compared with all patterns.
+    fn steps(&self) -> usize {
+        self.all_selectors().map(|it| it.steps(LONG_NAME)).sum()
+    }
+
+    fn apply(&mut self, rule: &[u8], commands: CommandList) -> Result<(), RuleError> {
+        let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
+        if is("on") || is("off") {
+            self.enabled = is("on");
+        } else if is("skip-sanitize-payload") || is("sanitize-payload") {
+            self.sanitizes_payload = is("sanitize-payload");
+        } else if is("nopass") || is("resetpass") {
+            self.no_password = is("nopass");
+            self.passwords.clear();
+        } else if is("clearselectors") {
+            self.selectors.clear();
+        } else if is("reset") {
+            let user = User::new(self.id, &self.name);
+            *self = if self.starts_with_channels { user.with_channels() } else { user };
+        } else {
+            self.apply_marked(rule, commands)?;
+        }
+        Ok(())
+    }
+
+    fn apply_marked(&mut self, rule: &[u8], commands: CommandList) -> Result<(), RuleError> {
+        let digest = |text| PasswordDigest::from_hex(text).ok_or(RuleError::BadDigest);
+        match rule {
+            [] => {}
+            [b'>', password @ ..] => self.add_password(PasswordDigest::of(password)),
+            [b'#', text @ ..] => self.add_password(digest(text)?),
+            [b'<', password @ ..] => self.remove_password(&PasswordDigest::of(password))?,
+            [b'!', text @ ..] => self.remove_password(&digest(text)?)?,
+            [b'(', rules @ .., b')'] => {
+                let selector = self.new_selector().parse(rules, commands)?;
+                self.selectors.push(selector);
+            }
+            _ => self.root.apply(rule, commands)?,
+        }
+        Ok(())
+    }
+
+    fn add_password(&mut self, digest: PasswordDigest) {
+        if !self.passwords.contains(&digest) {
+            self.passwords.push(digest);
+        }
+        self.no_password = false;
+    }
+
+    fn remove_password(&mut self, digest: &PasswordDigest) -> Result<(), RuleError> {
+        let position = self.passwords.iter().position(|known| known == digest);
+        self.passwords.remove(position.ok_or(RuleError::NoSuchPassword)?);
+        Ok(())
+    }
+
+    fn flags(&self) -> Vec<&'static str> {
+        let mut flags = vec![if self.enabled { "on" } else { "off" }];
+        if self.no_password {
+            flags.push("nopass");
+        }
+        let sanitizes = self.sanitizes_payload;
+        flags.push(if sanitizes { "sanitize-payload" } else { "skip-sanitize-payload" });
+        flags
+    }
+
+    pub fn description(&self) -> UserDescription {
+        UserDescription {
+            flags: self.flags(),
+            passwords: self.passwords.iter().map(PasswordDigest::to_string).collect(),
+            root: SelectorDescription::from(&self.root),
+            selectors: self.selectors.iter().map(SelectorDescription::from).collect(),
+        }
+    }
+
+    /// The line of `ACL LIST` and of a file: `user NAME rules...`, without its end.
+    pub fn line(&self) -> Vec<u8> {
+        let mut parts = vec![b"user".to_vec(), self.name.to_vec()];
+        parts.extend(self.flags().into_iter().map(|flag| flag.as_bytes().to_vec()));
+        parts.extend(self.passwords.iter().map(|digest| format!("#{digest}").into_bytes()));
+        parts.push(self.root.describe());
+        let selectors = self.selectors.iter();
+        parts.extend(selectors.map(|selector| [b"(", &*selector.describe(), b")"].concat()));
+        parts.join(&b' ')
+    }
+}
+
+/// Joins selectors that were split into several arguments.
+fn merge_selectors<R: AsRef<[u8]>>(rules: &[R]) -> Result<Vec<Vec<u8>>, SetUserError> {
+    let mut merged = Vec::with_capacity(rules.len());
+    let mut open: Option<(usize, Vec<u8>)> = None;
+    for (index, rule) in rules.iter().map(AsRef::as_ref).enumerate() {
+        match &mut open {
+            Some((_, selector)) => {
+                selector.push(b' ');
+                selector.extend_from_slice(rule);
+                if rule.ends_with(b")") {
+                    merged.extend(open.take().map(|(_, selector)| selector));
+                }
+            }
+            None if rule.starts_with(b"(") && !rule.ends_with(b")") => {
+                open = Some((index, rule.to_vec()));
+            }
+            None => merged.push(rule.to_vec()),
+        }
+    }
+    match open {
+        Some((index, _)) => Err(SetUserError::Parenthesis(lossy(rules[index].as_ref()))),
+        None => Ok(merged),
+    }
+}
+
+/// For messages.
+pub(super) fn check_name(name: &[u8]) -> Result<(), SetUserError> {
+    match name {
+        _ if name.len() > super::error::LONGEST_NAME => Err(SetUserError::LongName),
+        _ if super::selector::has_spaces(name) => Err(SetUserError::Name),
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn lossy(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}

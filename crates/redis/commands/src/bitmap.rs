@@ -1,0 +1,337 @@
+//! Bits of strings: `SETBIT GETBIT BITCOUNT BITPOS BITOP`, and `BITFIELD` for integers in them.
+
+use aryavarth_acl::spec::arg::{self, Argument};
+use aryavarth_acl::spec::flags::KeyFlags;
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
+use aryavarth_keyspace::handles::distinct_keys::DistinctKeys;
+use aryavarth_resp::{Args, Arguments, Reply};
+use aryavarth_types::bitfield::{self, Access, Change, Step};
+use aryavarth_types::bits::{self, Bit, Operation, RangeUnit, Span};
+
+use super::definition::Command;
+use super::string::substrings::longest;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("setbit", setbit)
+        .arity(4)
+        .flags("write denyoom")
+        .key(1, "RW access update")
+        .docs(
+            "Writes one bit of a string, and returns the old bit",
+            "2.2.0",
+            "O(N) for N bytes of the string, or only of the chunks that it changes",
+        )
+        .arguments(&[arg::KEY, OFFSET, arg::integer("value")]),
+    Command::new("getbit", getbit)
+        .arity(3)
+        .flags("readonly fast")
+        .key(1, "RO access")
+        .docs(
+            "Reads one bit of a string",
+            "2.2.0",
+            "Reads one record: the string, or a chunk of it",
+        )
+        .arguments(&[arg::KEY, OFFSET]),
+    Command::new("bitcount", bitcount)
+        .arity(-2)
+        .flags("readonly")
+        .key(1, "RO access")
+        .docs(
+            "Counts the bits that are 1 in a string, or in a part of it",
+            "2.6.0",
+            "O(N) for N bytes of the string, or only of the chunks that it needs",
+        )
+        .arguments(&[
+            arg::KEY,
+            arg::block("index", &[arg::integer("start"), arg::integer("end"), UNIT]).optional(),
+        ]),
+    Command::new("bitpos", bitpos)
+        .arity(-3)
+        .flags("readonly")
+        .key(1, "RO access")
+        .docs(
+            "Finds the offset of the first 0 or 1 among the bits of a string",
+            "2.8.7",
+            "O(N) for N bytes of the string, or only of the chunks that it needs",
+        )
+        .arguments(&[
+            arg::KEY,
+            arg::integer("bit"),
+            arg::block("index", &[arg::integer("start"), END]).optional(),
+        ]),
+    Command::new("bitop", bitop)
+        .arity(-4)
+        .flags("write denyoom")
+        .key(2, "OW update")
+        .keys_in(3, -1, 1, "RO access")
+        .hits()
+        .docs(
+            "Combines strings bit by bit, and writes the result to a key",
+            "2.6.0",
+            "O(N) for N bytes of all strings",
+        )
+        .arguments(&[
+            arg::one_of(
+                "operation",
+                &[
+                    arg::token("and", "AND"),
+                    arg::token("or", "OR"),
+                    arg::token("xor", "XOR"),
+                    arg::token("not", "NOT"),
+                    arg::token("diff", "DIFF"),
+                    arg::token("diff1", "DIFF1"),
+                    arg::token("andor", "ANDOR"),
+                    arg::token("one", "ONE"),
+                ],
+            ),
+            arg::key("destkey", 0),
+            arg::key("key", 1).multiple(),
+        ]),
+    Command::new("bitfield", bitfield)
+        .arity(-2)
+        .flags("write denyoom")
+        .key(1, "RW access update variable_flags")
+        .key_flags_by(bitfield_flags)
+        .docs(
+            "Reads, writes and increments integers at bit offsets of a string",
+            "3.2.0",
+            "O(N) for N bytes of the string, or only of the chunks that it changes",
+        )
+        .arguments(&[arg::KEY, arg::one_of("operation", &[GET, WRITE]).optional().multiple()]),
+    Command::new("bitfield_ro", bitfield_ro)
+        .arity(-2)
+        .flags("readonly fast")
+        .key(1, "RO access")
+        .docs(
+            "Reads integers at bit offsets of a string",
+            "6.0.0",
+            "O(N) for N bytes of the string, or only of the chunks that it needs",
+        )
+        .arguments(&[arg::KEY, GET.optional().multiple().repeat_token()]),
+];
+
+const OFFSET: Argument = arg::integer("offset");
+const ENCODING: Argument = arg::string("encoding");
+const UNIT: Argument =
+    arg::one_of("index_unit", &[arg::token("byte", "BYTE"), arg::token("bit", "BIT")])
+        .optional()
+        .since("7.0.0");
+const GET: Argument = arg::block("encoding_offset", &[ENCODING, OFFSET]).token("GET");
+const SET: Argument =
+    arg::block("encoding_offset_value", &[ENCODING, OFFSET, arg::integer("value")]).token("SET");
+const INCRBY: Argument =
+    arg::block("encoding_offset_increment", &[ENCODING, OFFSET, arg::integer("increment")])
+        .token("INCRBY");
+const OVERFLOW: Argument = arg::one_of(
+    "wrap_sat_fail",
+    &[arg::token("wrap", "WRAP"), arg::token("sat", "SAT"), arg::token("fail", "FAIL")],
+)
+.token("OVERFLOW")
+.optional();
+const WRITE: Argument =
+    arg::block("write", &[OVERFLOW, arg::one_of("write_operation", &[SET, INCRBY])]);
+const END: Argument = arg::block("end_index", &[arg::integer("end"), UNIT]).optional();
+
+/// `SETBIT key offset value`
+fn setbit(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let offset = within_longest(cx, |longest| bits::parse_offset(&args[2], longest))?;
+    let bit = bits::parse_bit(&args[3]).map_err(CommandError::because)?;
+    let place = (offset / 8) as usize;
+    let old = cx.string(&args[1]).change(|string| {
+        let mut byte = string.read(place..place + 1)?;
+        let is_behind = byte.is_empty();
+        let old = bits::set(&mut byte, offset % 8, bit);
+        if old == bit && !is_behind {
+            return Ok((old, None));
+        }
+        string.write(place, &byte)?;
+        Ok((old, Some("setbit")))
+    })?;
+    reply.integer(old.to_i64());
+    Ok(())
+}
+
+/// `GETBIT key offset`
+fn getbit(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    // Beyond what may be written there is nothing, which is an answer.
+    let most = cx.config().hot().max_argument_length();
+    let offset = bits::parse_offset(&args[2], most).map_err(CommandError::because)?;
+    let place = (offset / 8) as usize;
+    let byte = |length: usize| place.min(length)..(place + 1).min(length);
+    let bit = cx.string(&args[1]).part(byte, |byte| bits::get(byte, offset % 8))?;
+    reply.integer(bit.unwrap_or(Bit::Clear).to_i64());
+    Ok(())
+}
+
+fn unit(word: Option<&[u8]>) -> Result<RangeUnit, CommandError> {
+    match word {
+        None => Ok(RangeUnit::Byte),
+        Some(word) if word.eq_ignore_ascii_case(b"BYTE") => Ok(RangeUnit::Byte),
+        Some(word) if word.eq_ignore_ascii_case(b"BIT") => Ok(RangeUnit::Bit),
+        Some(_) => Err(CommandError::Syntax),
+    }
+}
+
+/// `BITCOUNT key [start end [BYTE | BIT]]`
+fn bitcount(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let span = match (args.get(2), args.get(3), args.get(5)) {
+        (None, ..) => Span::ALL,
+        (Some(start), Some(end), None) => {
+            let (start, end) = (parse_integer(start)?, Some(parse_integer(end)?));
+            Span { start, end, unit: unit(args.get(4))? }
+        }
+        _ => return Err(CommandError::Syntax),
+    };
+    let count = cx.string(&args[1]).count_bits(span)?;
+    reply.integer(count.cast_signed());
+    Ok(())
+}
+
+/// `BITPOS key bit [start [end [BYTE | BIT]]]`
+fn bitpos(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let sought = bits::parse_sought(&args[2]).map_err(CommandError::because)?;
+    if args.len() > 6 {
+        return Err(CommandError::Syntax);
+    }
+    let mut span = Span::ALL;
+    if let Some(start) = args.get(3) {
+        span.start = parse_integer(start)?;
+        span.unit = unit(args.get(5))?;
+        span.end = args.get(4).map(parse_integer).transpose()?;
+    }
+    let position = cx.string(&args[1]).find_bit(sought, span)?;
+    reply.integer(position.map_or(-1, u64::cast_signed));
+    Ok(())
+}
+
+/// `BITOP operation destkey key [key …]`
+fn bitop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let operation = Operation::parse(&args[1], args.len() - 3).map_err(CommandError::because)?;
+    let (target, sources) = (&args[2], args.from(3));
+    let DistinctKeys { keys, places } = DistinctKeys::of(sources.iter());
+    let (mut total, mut most) = (0usize, 0);
+    for key in &keys {
+        let length = cx.string(key).len()?;
+        total = total.saturating_add(length);
+        most = most.max(length);
+    }
+    let places = operation.without_repetitions(&places);
+    // An empty result writes nothing if the target does not exist.
+    if most > 0 {
+        cx.limits().check(target, most)?;
+    }
+    cx.work().expect_bytes(total)?;
+    let result = combine(cx, operation, &keys, &places)?;
+    let length = result.len();
+    if result.is_empty() {
+        if cx.exists(target)? {
+            cx.remove(target);
+        }
+    } else {
+        cx.string(target).replace(result)?;
+    }
+    reply.count(length);
+    Ok(())
+}
+
+/// Combines the strings at `keys`. `places` has the place of each operand among them.
+fn combine(
+    cx: &mut Context<'_, '_>,
+    operation: Operation,
+    keys: &[&[u8]],
+    places: &[usize],
+) -> Result<Vec<u8>, CommandError> {
+    let mut values = Vec::with_capacity(keys.len());
+    for key in keys {
+        values.push(cx.string(key).value()?.map_or_else(Vec::new, |value| value.bytes));
+    }
+    let sources: Vec<&[u8]> = places.iter().map(|place| values[*place].as_slice()).collect();
+    Ok(bits::combine(operation, &sources))
+}
+
+/// `BITFIELD key [GET type offset | [OVERFLOW …] SET type offset value | INCRBY type offset by …]`
+fn bitfield(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let steps = parse_steps(cx, args, Access::ReadWrite)?;
+    if !bitfield::writes(&steps) {
+        return read_steps(cx, &args[1], &steps, reply);
+    }
+    let replies = cx.string(&args[1]).change(|string| {
+        let (mut replies, mut event) = (Vec::with_capacity(steps.len()), None);
+        for step in steps {
+            let mut bytes = string.read(step.bytes())?;
+            let outcome = bitfield::apply(&mut bytes, &[step.on_its_bytes()]);
+            if outcome.change == Change::Changed {
+                string.write(step.bytes().start, &bytes)?;
+                event = Some("setbit");
+            }
+            replies.extend(outcome.replies);
+        }
+        Ok((replies, event))
+    })?;
+    answer_steps(&replies, reply);
+    Ok(())
+}
+
+/// `BITFIELD_RO key [GET type offset …]`
+fn bitfield_ro(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let steps = parse_steps(cx, args, Access::ReadOnly)?;
+    read_steps(cx, &args[1], &steps, reply)
+}
+
+/// A `BITFIELD` that only has `GET` operations does not write.
+fn bitfield_flags(args: &dyn Arguments) -> KeyFlags {
+    let mut index = 2;
+    while index < args.count() {
+        let word = args.argument(index);
+        if word.eq_ignore_ascii_case(b"get") {
+            index += 3;
+        } else if word.eq_ignore_ascii_case(b"overflow") {
+            index += 2;
+        } else {
+            return const { KeyFlags::parse("RW access update") };
+        }
+    }
+    const { KeyFlags::parse("RO access") }
+}
+
+fn parse_steps(
+    cx: &Context<'_, '_>,
+    args: Args<'_>,
+    access: Access,
+) -> Result<Vec<Step>, CommandError> {
+    let words: Vec<&[u8]> = args.from(2).iter().collect();
+    within_longest(cx, |longest| bitfield::parse(&words, longest, access))
+}
+
+/// Parses offsets for a value of the maximum length. Redis has no `max-value-length`.
+fn within_longest<T, E: std::fmt::Display>(
+    cx: &Context<'_, '_>,
+    parse: impl Fn(usize) -> Result<T, E>,
+) -> Result<T, CommandError> {
+    parse(longest(cx)).map_err(|error| match parse(cx.config().hot().max_argument_length()) {
+        Ok(_) => CommandError::because(error).into_limit(),
+        Err(error) => CommandError::because(error),
+    })
+}
+
+fn read_steps(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    steps: &[Step],
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let parts: Vec<_> = steps.iter().map(Step::bytes).collect();
+    let numbers = cx
+        .string(key)
+        .parts(&parts, |number, bytes| bitfield::read(bytes, &[steps[number].on_its_bytes()]))?;
+    answer_steps(&numbers.concat(), reply);
+    Ok(())
+}
+
+fn answer_steps(numbers: &[Option<i64>], reply: &mut Reply<'_>) {
+    reply.array(numbers.len());
+    for number in numbers {
+        reply.integer_or_null(*number);
+    }
+}

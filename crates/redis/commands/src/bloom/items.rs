@@ -1,0 +1,135 @@
+//! Adds items to a filter, and asks for them.
+
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_resp::{Args, Command, Reply, cmd};
+use aryavarth_types::bloom::{Bloom, Insertion, Parameters};
+
+use super::{NOT_FOUND, TOO_LARGE, options};
+
+/// `BF.ADD key item`
+pub(super) fn add(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let outcomes = insert_all(cx, &args[1], Some(Parameters::default()), args.from(2))?;
+    reply.boolean(is_new(outcomes[0]).map_err(CommandError::text)?);
+    Ok(())
+}
+
+/// `BF.MADD key item [item …]`
+pub(super) fn madd(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    insert_all(cx, &args[1], Some(Parameters::default()), args.from(2)).map(|it| show(it, reply))
+}
+
+/// `BF.INSERT key [CAPACITY n] [ERROR rate] [EXPANSION n] [NOCREATE] [NONSCALING] ITEMS item [item …]`
+pub(super) fn insert(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let (if_missing, items) = options::of_insert(args)?;
+    insert_all(cx, &args[1], if_missing, items).map(|it| show(it, reply))
+}
+
+/// `BF.EXISTS key item`
+pub(super) fn exists(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    find_all(cx, &args[1], args.from(2)).map(|found| reply.boolean(found[0]))
+}
+
+/// `BF.MEXISTS key item [item …]`
+pub(super) fn mexists(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let found = find_all(cx, &args[1], args.from(2))?;
+    reply.array(found.len());
+    found.into_iter().for_each(|it| reply.boolean(it));
+    Ok(())
+}
+
+/// As in Redis, a key of another type has no items.
+fn find_all(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    items: Args<'_>,
+) -> Result<Vec<bool>, CommandError> {
+    match cx.value::<Bloom>(key) {
+        Ok((Some(filter), mut value)) => {
+            items.iter().map(|it| filter.contains(&mut value, it)).collect()
+        }
+        Err(error) if !error.is_wrong_type() => Err(error),
+        _ => Ok(vec![false; items.len()]),
+    }
+}
+
+/// The outcome for each item, up to the first one that finds the filter full.
+fn insert_all(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    if_missing: Option<Parameters>,
+    items: Args<'_>,
+) -> Result<Vec<Insertion>, CommandError> {
+    let (found, mut value) = cx.value::<Bloom>(key)?;
+    let (mut filter, created) = match found {
+        Some(filter) => (filter, None),
+        None => (Bloom::new(if_missing.ok_or(NOT_FOUND)?).ok_or(TOO_LARGE)?, if_missing),
+    };
+    let mut outcomes = Vec::with_capacity(items.len());
+    for item in items.iter() {
+        let outcome = filter.insert(&mut value, item)?;
+        if outcome == Insertion::Full {
+            // The primary has refused the same item, so nothing is lost.
+            outcomes.push(if value.is_replayed() { Insertion::Present } else { outcome });
+            break;
+        }
+        outcomes.push(outcome);
+    }
+    if outcomes.contains(&Insertion::Added) {
+        let added = items.iter().zip(&outcomes).filter(|(_, it)| **it == Insertion::Added);
+        value.save_as(&filter, "bf.add", || {
+            vec![added.fold(addition(key, created), |command, (item, _)| command.arg(item))]
+        })?;
+    }
+    Ok(outcomes)
+}
+
+/// The command for replicas, without its items. It names all parameters, as a Redis may have other defaults.
+fn addition(key: &[u8], created: Option<Parameters>) -> Command {
+    let Some(it) = created else { return cmd("BF.MADD").arg(key) };
+    let insert = cmd("BF.INSERT").arg(key).arg("CAPACITY").number(it.capacity);
+    let insert = insert.arg("ERROR").arg(format!("{:?}", it.error_rate));
+    let insert = insert.arg("EXPANSION").number(it.expansion.into());
+    if it.may_grow { insert.arg("ITEMS") } else { insert.arg("NONSCALING").arg("ITEMS") }
+}
+
+fn show(outcomes: Vec<Insertion>, reply: &mut Reply<'_>) {
+    reply.array(outcomes.len());
+    for outcome in outcomes {
+        match is_new(outcome) {
+            Ok(is_new) => reply.boolean(is_new),
+            Err(text) => reply.error(text),
+        }
+    }
+}
+
+fn is_new(outcome: Insertion) -> Result<bool, &'static str> {
+    match outcome {
+        Insertion::Added => Ok(true),
+        Insertion::Present => Ok(false),
+        Insertion::Full => Err("ERR non scaling filter is full"),
+        Insertion::TooLarge => {
+            Err("ERR problem inserting into filter: it cannot grow further; use another key")
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Creates, describes and copies a filter.
+//!
+//! The cursor of `BF.SCANDUMP` is 0 for the state, and otherwise one more than a position in the body.
+
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_resp::{Args, Protocol, Reply, cmd};
+use aryavarth_types::bloom::Bloom;
+use aryavarth_types::integer::parse_i64;
+use aryavarth_types::module::{Body, DataType};
+
+use super::{NOT_FOUND, TOO_LARGE, options};
+
+/// Maximum length of a piece of `BF.SCANDUMP`, in bytes.
+const PIECE: usize = 16 << 20;
+
+const BAD_DATA: CommandError = CommandError::text("ERR received bad data");
+
+/// `BF.RESERVE key error_rate capacity [EXPANSION expansion] [NONSCALING]`
+pub(super) fn reserve(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let (key, it) = (&args[1], options::of_reserve(args)?);
+    let (None, value) = cx.value::<Bloom>(key)? else {
+        return Err(CommandError::text("ERR item exists"));
+    };
+    value.save_as(&Bloom::new(it).ok_or(TOO_LARGE)?, "bf.reserve", || {
+        let reserve =
+            cmd("BF.RESERVE").arg(key).arg(format!("{:?}", it.error_rate)).number(it.capacity);
+        match it.may_grow || it.expansion == 0 {
+            true => vec![reserve.arg("EXPANSION").number(it.expansion.into())],
+            false => vec![reserve.arg("NONSCALING")],
+        }
+    })?;
+    reply.ok();
+    Ok(())
+}
+
+/// `BF.CARD key`
+pub(super) fn card(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let (filter, _) = cx.value::<Bloom>(&args[1])?;
+    reply.integer(filter.map_or(0, |it| it.items().cast_signed()));
+    Ok(())
+}
+
+/// `BF.INFO key [CAPACITY | SIZE | FILTERS | ITEMS | EXPANSION]`
+pub(super) fn info(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    if args.len() > 3 {
+        return Err(CommandError::WrongArguments("bf.info"));
+    }
+    let filter = cx.value::<Bloom>(&args[1])?.0.ok_or(NOT_FOUND)?;
+    let mut figures = vec![
+        ("CAPACITY", "Capacity", Some(filter.capacity().cast_signed())),
+        ("SIZE", "Size", Some(filter.size_in_redis() as i64)),
+        ("FILTERS", "Number of filters", Some(filter.layer_count() as i64)),
+        ("ITEMS", "Number of items inserted", Some(filter.items().cast_signed())),
+        ("EXPANSION", "Expansion rate", filter.expansion().map(i64::from)),
+    ];
+    figures.retain(|(option, ..)| args.len() == 2 || args.is(2, option));
+    match figures[..] {
+        [] => return Err(CommandError::text("Invalid information value")),
+        [(.., number)] if reply.protocol() == Protocol::Two => {
+            reply.array(1);
+            reply.integer_or_null(number);
+        }
+        _ => {
+            reply.map(figures.len());
+            for (_, name, number) in figures {
+                reply.simple(name);
+                reply.integer_or_null(number);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// `BF.SCANDUMP key iterator`
+pub(super) fn scandump(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let (Some(filter), mut value) = cx.value::<Bloom>(&args[1])? else { return Err(NOT_FOUND) };
+    let cursor =
+        parse_i64(&args[2]).ok_or(CommandError::text("Second argument must be numeric"))?;
+    let rest = usize::try_from(cursor).ok().and_then(|it| filter.rest_of_layer(it.checked_sub(1)?));
+    let (next, piece) = match rest {
+        Some(rest) => {
+            let length = rest.len().min(PIECE);
+            (rest.start + length + 1, value.bytes(rest.start, length)?)
+        }
+        None if cursor == 0 => (1, filter.encode()),
+        None => (0, Vec::new()),
+    };
+    reply.array(2);
+    reply.count(next);
+    reply.bulk(&piece);
+    Ok(())
+}
+
+/// `BF.LOADCHUNK key iterator data`, with the cursor that came with the piece.
+pub(super) fn loadchunk(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    const EVENT: &str = "bf.loadchunk";
+    let (key, piece) = (&args[1], &args[3]);
+    let cursor =
+        parse_i64(&args[2]).ok_or(CommandError::text("ERR Second argument must be numeric"))?;
+    match cx.value::<Bloom>(key)? {
+        (Some(filter), mut value) => {
+            let at = start_of_piece(&filter, cursor, piece.len())?;
+            value.write(at, piece)?;
+            value.save_as(&filter, EVENT, || vec![Bloom::fill_command(key, at, piece)])?;
+        }
+        (None, value) if cursor == 1 => {
+            let filter = Bloom::decode(piece).ok_or(BAD_DATA)?;
+            value.save_as(&filter, EVENT, || vec![Bloom::create_command(key, piece)])?;
+        }
+        (None, _) => return Err(NOT_FOUND),
+    }
+    reply.ok();
+    Ok(())
+}
+
+/// The position in the body of a piece of `length` bytes, which must be within one layer.
+fn start_of_piece(filter: &Bloom, cursor: i64, length: usize) -> Result<usize, CommandError> {
+    let cursor = usize::try_from(cursor).ok().filter(|it| *it >= length.max(1)).ok_or(BAD_DATA)?;
+    match cursor.checked_sub(length + 1).and_then(|at| filter.rest_of_layer(at)) {
+        Some(rest) if length <= rest.len() => Ok(rest.start),
+        Some(_) => Err(CommandError::text("ERR invalid chunk - Too big for current filter")),
+        None => Err(CommandError::text("ERR invalid offset - no link found")),
+    }
+}

@@ -1,0 +1,72 @@
+//! Parses counts and limits, and the arguments that `LMPOP` and `ZMPOP` share.
+
+use aryavarth_keyspace::error::CommandError;
+use aryavarth_resp::Args;
+use aryavarth_types::integer;
+
+/// Parses a number that is not negative. `refusal` is the error for any other word.
+pub fn parse_count(word: &[u8], refusal: &'static str) -> Result<usize, CommandError> {
+    let count = integer::parse_i64(word).and_then(|count| usize::try_from(count).ok());
+    count.ok_or(CommandError::text(refusal))
+}
+
+/// Parses a number greater than 0.
+pub fn parse_positive(word: &[u8], refusal: &'static str) -> Result<usize, CommandError> {
+    match parse_count(word, refusal)? {
+        0 => Err(CommandError::text(refusal)),
+        count => Ok(count),
+    }
+}
+
+/// Parses a limit; 0 means that there is none.
+pub fn parse_limit(word: &[u8], refusal: &'static str) -> Result<usize, CommandError> {
+    match parse_count(word, refusal)? {
+        0 => Ok(usize::MAX),
+        limit => Ok(limit),
+    }
+}
+
+/// Parses how many elements a command pops from one key, which may be 0.
+pub fn parse_pop_count(word: &[u8]) -> Result<usize, CommandError> {
+    parse_count(word, "ERR value is out of range, must be positive")
+}
+
+/// Parses the count of `SPOP key [count]` and similar commands.
+pub fn parse_optional_pop_count(args: Args<'_>) -> Result<Option<usize>, CommandError> {
+    if args.len() > 3 {
+        return Err(CommandError::Syntax);
+    }
+    args.get(2).map(parse_pop_count).transpose()
+}
+
+/// The arguments `numkeys key [key …] end [COUNT count]`.
+pub struct Pops<'a, E> {
+    pub keys: Vec<&'a [u8]>,
+    pub end: E,
+    pub count: usize,
+}
+
+impl<'a, E> Pops<'a, E> {
+    /// `args` begins with the number of keys. `parse_end` parses the argument with a number.
+    pub fn parse(
+        args: Args<'a>,
+        parse_end: fn(Args<'_>, usize) -> Result<E, CommandError>,
+    ) -> Result<Pops<'a, E>, CommandError> {
+        let key_count = parse_positive(&args[0], "ERR numkeys should be greater than 0")?;
+        if key_count >= args.len() - 1 {
+            return Err(CommandError::Syntax);
+        }
+        let keys = args.iter().skip(1).take(key_count).collect();
+        let (end, options) = (parse_end(args, key_count + 1)?, args.from(key_count + 2));
+        let (count, parsed) = match options.get(1) {
+            Some(count) if options.is(0, "COUNT") => {
+                (parse_positive(count, "ERR count should be greater than 0")?, 2)
+            }
+            _ => (1, 0),
+        };
+        if options.len() > parsed {
+            return Err(CommandError::Syntax);
+        }
+        Ok(Pops { keys, end, count })
+    }
+}

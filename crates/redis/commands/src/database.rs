@@ -1,0 +1,18 @@
+//! The numbers of databases in arguments.
+
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, parse_integer};
+use aryavarth_topology::Database;
+
+pub const OUT_OF_RANGE: CommandError = CommandError::text("ERR DB index is out of range");
+
+/// Parses the number of a database.
+pub fn parse(cx: &Context<'_, '_>, word: &[u8]) -> Result<Database, CommandError> {
+    let number = parse_integer(word)?;
+    if i32::try_from(number).is_err() {
+        let (least, most) = (i32::MIN, i32::MAX);
+        let text = format!("ERR value is out of range, value must between {least} and {most}");
+        return Err(CommandError::new(text));
+    }
+    cx.find_database(number).ok_or(OUT_OF_RANGE)
+}

@@ -1,0 +1,98 @@
+//! `DUMP` and `RESTORE`: values in the form in which Redis exchanges them.
+
+use aryavarth::UnixMillis;
+use aryavarth_acl::spec::arg;
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
+use aryavarth_keyspace::handles::key::IfTaken;
+use aryavarth_resp::{Args, Reply};
+use aryavarth_types::time_to_live::{self, Base};
+
+use crate::definition::Command;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("dump", dump)
+        .arity(2)
+        .flags("readonly")
+        .key(1, "RO access")
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Encodes a value as an RDB payload for RESTORE",
+            "2.6.0",
+            "O(N) for a value of N bytes",
+        )
+        .arguments(&[arg::KEY]),
+    Command::new("restore", restore)
+        .arity(-4)
+        .flags("write denyoom")
+        .categories("keyspace dangerous")
+        .key(1, "OW update")
+        .docs(
+            "Writes the value that a payload of DUMP encodes",
+            "2.6.0",
+            "O(N*log N) for N elements; O(N) for a string of N bytes",
+        )
+        .arguments(&[
+            arg::KEY,
+            arg::integer("ttl"),
+            arg::string("serialized-value"),
+            arg::token("replace", "REPLACE").optional().since("3.0.0"),
+            arg::token("absttl", "ABSTTL").optional().since("5.0.0"),
+            arg::integer("seconds").token("IDLETIME").optional().since("5.0.0"),
+            arg::integer("frequency").token("FREQ").optional().since("5.0.0"),
+        ]),
+];
+
+/// `DUMP key`
+fn dump(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    cx.key(&args[1]).show_dump(reply)
+}
+
+/// What the options of `RESTORE` ask for.
+struct Options {
+    if_taken: IfTaken,
+    base: Base,
+}
+
+/// `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`: the last two
+/// are checked, and forgotten.
+fn restore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let options = parse(args)?;
+    cx.key(&args[1]).restore(&args[3], options.if_taken, |now| {
+        let deadline = time_to_live::of_restored(parse_integer(&args[2])?, options.base, now);
+        Ok(deadline.map_err(CommandError::because)?.map(|at| UnixMillis(at.unsigned_abs())))
+    })?;
+    reply.ok();
+    Ok(())
+}
+
+fn parse(args: Args<'_>) -> Result<Options, CommandError> {
+    let mut options = Options { if_taken: IfTaken::Keep, base: Base::Now };
+    let (mut idle, mut frequency) = (None, None);
+    let mut number = 4;
+    while number < args.len() {
+        let has_value = number + 1 < args.len();
+        if args.is(number, "REPLACE") {
+            options.if_taken = IfTaken::Replace;
+        } else if args.is(number, "ABSTTL") {
+            options.base = Base::Epoch;
+        } else if args.is(number, "IDLETIME") && has_value && frequency.is_none() {
+            number += 1;
+            idle =
+                Some(within(&args[number], i64::MAX, "ERR Invalid IDLETIME value, must be >= 0")?);
+        } else if args.is(number, "FREQ") && has_value && idle.is_none() {
+            number += 1;
+            let text = "ERR Invalid FREQ value, must be >= 0 and <= 255";
+            frequency = Some(within(&args[number], 255, text)?);
+        } else {
+            return Err(CommandError::Syntax);
+        }
+        number += 1;
+    }
+    Ok(options)
+}
+
+fn within(word: &[u8], most: i64, refusal: &'static str) -> Result<i64, CommandError> {
+    let number = parse_integer(word)?;
+    if (0..=most).contains(&number) { Ok(number) } else { Err(CommandError::text(refusal)) }
+}

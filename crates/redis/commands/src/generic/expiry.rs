@@ -1,0 +1,167 @@
+//! Deadlines of keys: `EXPIRE PEXPIRE EXPIREAT PEXPIREAT TTL PTTL EXPIRETIME PEXPIRETIME PERSIST`.
+//!
+//! A deadline that has passed removes the key at once. A new deadline is written together with the
+//! value, but the store does not write a long value again.
+
+use aryavarth::UnixMillis;
+use aryavarth_acl::spec::arg::{self, Argument};
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_types::time_to_live::{self, Base, Condition, Expiry, Now, Unit};
+
+use crate::definition::{Command, Handler};
+
+pub(crate) const COMMANDS: &[Command] = &[
+    setting_expiry("expire", expire)
+        .docs("Lets a key expire after some seconds", "1.0.0", "O(1)")
+        .arguments(&[arg::KEY, arg::integer("seconds"), CONDITION]),
+    setting_expiry("pexpire", pexpire)
+        .docs("Lets a key expire after some milliseconds", "2.6.0", "O(1)")
+        .arguments(&[arg::KEY, arg::integer("milliseconds"), CONDITION]),
+    setting_expiry("expireat", expireat)
+        .docs("Gives a key a deadline, in seconds since 1970", "1.2.0", "O(1)")
+        .arguments(&[arg::KEY, arg::unix_time("unix-time-seconds"), CONDITION]),
+    setting_expiry("pexpireat", pexpireat)
+        .docs("Gives a key a deadline, in milliseconds since 1970", "2.6.0", "O(1)")
+        .arguments(&[arg::KEY, arg::unix_time("unix-time-milliseconds"), CONDITION]),
+    reading_expiry("ttl", ttl).tips(&["nondeterministic_output"]).docs(
+        "Counts the seconds until a key expires",
+        "1.0.0",
+        "O(1)",
+    ),
+    reading_expiry("pttl", pttl).tips(&["nondeterministic_output"]).docs(
+        "Counts the milliseconds until a key expires",
+        "2.6.0",
+        "O(1)",
+    ),
+    reading_expiry("expiretime", expiretime).docs(
+        "Reads the deadline of a key, in seconds since 1970",
+        "7.0.0",
+        "O(1)",
+    ),
+    reading_expiry("pexpiretime", pexpiretime).docs(
+        "Reads the deadline of a key, in milliseconds since 1970",
+        "7.0.0",
+        "O(1)",
+    ),
+    Command::new("persist", persist)
+        .arity(2)
+        .flags("write fast")
+        .key(1, "RW update")
+        .docs("Clears the deadline of a key", "2.2.0", "O(1)")
+        .arguments(&[arg::KEY]),
+];
+
+const fn setting_expiry(name: &'static str, run: Handler) -> Command {
+    Command::new(name, run).arity(-3).flags("write fast").key(1, "RW update")
+}
+
+const fn reading_expiry(name: &'static str, run: Handler) -> Command {
+    Command::new(name, run)
+        .unused()
+        .arity(2)
+        .flags("readonly fast")
+        .key(1, "RO access")
+        .arguments(&[arg::KEY])
+}
+
+const CONDITION: Argument = arg::EXPIRY_CONDITION.since("7.0.0");
+
+/// `EXPIRE key seconds [NX|XX|GT|LT …]`
+fn expire(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    set_expiry(cx, args, Unit::Seconds, Base::Now, reply)
+}
+
+/// `PEXPIRE key milliseconds [NX|XX|GT|LT …]`
+fn pexpire(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    set_expiry(cx, args, Unit::Milliseconds, Base::Now, reply)
+}
+
+/// `EXPIREAT key unix-time-seconds [NX|XX|GT|LT …]`
+fn expireat(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    set_expiry(cx, args, Unit::Seconds, Base::Epoch, reply)
+}
+
+/// `PEXPIREAT key unix-time-milliseconds [NX|XX|GT|LT …]`
+fn pexpireat(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    set_expiry(cx, args, Unit::Milliseconds, Base::Epoch, reply)
+}
+
+fn set_expiry(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    unit: Unit,
+    base: Base,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let options: Vec<&[u8]> = args.iter().skip(3).collect();
+    let condition = Condition::parse(&options).map_err(CommandError::because)?;
+    let amount = parse_integer(&args[2])?;
+    let deadline = Expiry { amount, unit, base }
+        .of_a_key(cx.beginning())
+        .ok_or(CommandError::InvalidExpiry(cx.spec.full_name))?;
+    let changed = match cx.expiry(&args[1])? {
+        Some(current) if condition.holds(deadline, current.map(|at| at.0 as i64)) => {
+            set_deadline(cx, &args[1], deadline)?
+        }
+        _ => false,
+    };
+    reply.integer(i64::from(changed));
+    Ok(())
+}
+
+/// Returns whether the key still exists.
+fn set_deadline(cx: &mut Context<'_, '_>, key: &[u8], deadline: i64) -> Result<bool, CommandError> {
+    // A deadline before 1970 has passed, too.
+    let deadline = UnixMillis(deadline.max(0).unsigned_abs());
+    if deadline <= cx.now() {
+        cx.remove(key);
+        return Ok(true);
+    }
+    cx.set_deadline(key, Some(deadline))
+}
+
+/// `TTL key`
+fn ttl(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    show_expiry(cx, args, reply, |at, now| time_to_live::remaining(at, now, Unit::Seconds))
+}
+
+/// `PTTL key`
+fn pttl(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    show_expiry(cx, args, reply, |at, now| time_to_live::remaining(at, now, Unit::Milliseconds))
+}
+
+/// `EXPIRETIME key`
+fn expiretime(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    show_expiry(cx, args, reply, |at, now| time_to_live::time_of_day(at, now, Unit::Seconds))
+}
+
+/// `PEXPIRETIME key`
+fn pexpiretime(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    show_expiry(cx, args, reply, |at, now| time_to_live::time_of_day(at, now, Unit::Milliseconds))
+}
+
+/// Replies with the deadline of a key: -1 if it never expires, -2 if there is no such key.
+fn show_expiry(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+    show: fn(i64, Now) -> i64,
+) -> CommandResult {
+    let now = cx.beginning();
+    let left = match cx.expiry(&args[1])? {
+        None => -2,
+        Some(None) => -1,
+        Some(Some(UnixMillis(deadline))) => show(i64::try_from(deadline).unwrap_or(i64::MAX), now),
+    };
+    reply.integer(left);
+    Ok(())
+}
+
+/// `PERSIST key`
+fn persist(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let expires = cx.expiry(&args[1])?.flatten().is_some();
+    reply.integer(i64::from(expires && cx.set_deadline(&args[1], None)?));
+    Ok(())
+}

@@ -1,0 +1,105 @@
+//! `DEL UNLINK EXISTS TYPE`: whether keys exist, and of which type; removes keys.
+
+use aryavarth_acl::spec::arg;
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::CommandResult;
+use aryavarth_keyspace::handles::distinct_keys::DistinctKeys;
+use aryavarth_resp::{Args, Reply};
+use aryavarth_types::types::ValueType;
+
+use crate::definition::Command;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("del", del)
+        .only_removes()
+        .arity(-2)
+        .flags("write")
+        .keys_in(1, -1, 1, "RM delete")
+        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
+        .docs(
+            "Removes keys of any type, and counts those that existed",
+            "1.0.0",
+            "O(1) per key of any size; its space is freed in the background",
+        )
+        .arguments(&[arg::KEYS]),
+    Command::new("unlink", del)
+        .only_removes()
+        .arity(-2)
+        .flags("write fast")
+        .keys_in(1, -1, 1, "RM delete")
+        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
+        .docs(
+            "Works as DEL, which also frees space in the background",
+            "4.0.0",
+            "O(1) per key of any size; its space is freed in the background",
+        )
+        .arguments(&[arg::KEYS]),
+    Command::new("exists", exists)
+        .unused()
+        .arity(-2)
+        .flags("readonly fast")
+        .keys_in(1, -1, 1, "RO")
+        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
+        .docs("Counts how many of the named keys exist", "1.0.0", "O(N) for N keys")
+        .arguments(&[arg::KEYS]),
+    Command::new("type", kind)
+        .unused()
+        .arity(2)
+        .flags("readonly fast")
+        .key(1, "RO")
+        .docs("Names the data type of a key", "1.0.0", "O(1)")
+        .arguments(&[arg::KEY]),
+];
+
+/// `DEL key [key …]`, `UNLINK key [key …]`: nothing here takes long to free, so they are the same.
+fn del(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let mut keys = vec![&args[1]];
+    if args.len() > 2 {
+        // Also checks that all records can be read, before the first key is removed.
+        keys = DistinctKeys::of(args.iter().skip(1)).keys;
+        let mut existing = Vec::with_capacity(keys.len());
+        for key in keys {
+            if cx.exists(key)? {
+                existing.push(key);
+            }
+        }
+        cx.limits().check_removals(existing.iter().copied())?;
+        keys = existing;
+    }
+    let mut removed = 0;
+    for key in keys {
+        if cx.exists(key)? {
+            cx.remove(key);
+            removed += 1;
+        }
+    }
+    reply.integer(removed);
+    Ok(())
+}
+
+/// `EXISTS key [key …]`, `TOUCH key [key …]`: a key that is given twice counts twice.
+pub(crate) fn exists(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    if args.len() == 2 {
+        reply.integer(i64::from(cx.exists(&args[1])?));
+        return Ok(());
+    }
+    // Of a key that is renamed meanwhile, exactly one name must exist.
+    cx.see_uncommitted();
+    let DistinctKeys { keys, places } = DistinctKeys::of(args.iter().skip(1));
+    let mut exist = Vec::with_capacity(keys.len());
+    for key in keys {
+        exist.push(cx.exists(key)?);
+    }
+    reply.count(places.into_iter().filter(|place| exist[*place]).count());
+    Ok(())
+}
+
+/// `TYPE key`
+fn kind(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    reply.simple(cx.key(&args[1]).value_type()?.map_or("none", ValueType::name));
+    Ok(())
+}

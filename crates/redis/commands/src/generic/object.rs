@@ -1,0 +1,119 @@
+//! `TOUCH` and `OBJECT`. The last use and the frequency of uses are known while keys are evicted by them.
+
+use aryavarth_acl::spec::arg;
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_keyspace::eviction::Kept;
+use aryavarth_resp::{Args, Reply};
+
+use super::keyspace::exists;
+use crate::definition::{Command, Handler};
+use crate::help;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("touch", exists)
+        .arity(-2)
+        .flags("readonly fast")
+        .keys_in(1, -1, 1, "RO")
+        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
+        .docs(
+            "Marks keys as used for eviction, and counts those that exist",
+            "3.2.1",
+            "O(N) for N keys",
+        )
+        .arguments(&[arg::KEYS]),
+    Command::container("object", SUBCOMMANDS).docs(
+        "Shows the encoding and the use of a key",
+        "2.2.3",
+        "See each subcommand",
+    ),
+];
+
+const SUBCOMMANDS: &[Command] = &[
+    inspecting("object|encoding", encoding).docs(
+        "Names the encoding that Redis would choose for the value",
+        "2.2.3",
+        "O(1)",
+    ),
+    inspecting("object|freq", freq).docs(
+        "Reads the counter of uses that an LFU policy keeps for a key",
+        "4.0.0",
+        "O(1)",
+    ),
+    Command::new("object|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .arity(2)
+        .flags("loading stale")
+        .docs("Lists the subcommands of OBJECT", "6.2.0", "O(1)"),
+    inspecting("object|idletime", idle_time).docs(
+        "Estimates the seconds since a key was used; 0 without an LRU policy",
+        "2.2.3",
+        "O(1)",
+    ),
+    inspecting("object|refcount", ref_count).docs(
+        "Replies 1 if the key exists, as keys share no values",
+        "2.2.3",
+        "O(1)",
+    ),
+];
+
+const fn inspecting(name: &'static str, run: Handler) -> Command {
+    Command::new(name, run)
+        .unused()
+        .arity(3)
+        .flags("readonly")
+        .key(2, "RO")
+        .tips(&["nondeterministic_output"])
+        .arguments(&[arg::KEY])
+}
+
+/// `OBJECT ENCODING key`: the encoding that Redis would choose for a new value, for clients and
+/// tools that ask. All values are stored alike here.
+fn encoding(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    reply.bulk_or_null(cx.key(&args[2]).encoding()?.map(str::as_bytes));
+    Ok(())
+}
+
+/// `OBJECT FREQ key`: the logarithmic counter of uses, with an LFU policy.
+fn freq(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    if !cx.exists(&args[2])? {
+        reply.null();
+        return Ok(());
+    }
+    if cx.kept_uses() != Kept::Counts {
+        return Err(CommandError::text(
+            "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please \
+             note that when switching between policies at runtime LRU and LFU data will take some \
+             time to adjust.",
+        ));
+    }
+    reply.integer(i64::from(cx.key(&args[2]).frequency()));
+    Ok(())
+}
+
+/// `OBJECT IDLETIME key`: the seconds since the last use. Without eviction always 0, as no times are
+/// recorded. A tool that deletes idle keys therefore deletes none.
+fn idle_time(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let Some(idle) = cx.key(&args[2]).idle_time()? else {
+        reply.null();
+        return Ok(());
+    };
+    if cx.kept_uses() == Kept::Counts {
+        return Err(CommandError::text(
+            "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that \
+             when switching between policies at runtime LRU and LFU data will take some time to \
+             adjust.",
+        ));
+    }
+    reply.integer(i64::try_from(idle.as_secs()).unwrap_or(i64::MAX));
+    Ok(())
+}
+
+/// `OBJECT REFCOUNT key`: always 1, no value is shared.
+fn ref_count(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    if cx.exists(&args[2])? {
+        reply.integer(1)
+    } else {
+        reply.null()
+    }
+    Ok(())
+}

@@ -1,0 +1,138 @@
+//! `KEYS` and `SCAN`.
+//!
+//! A cursor of `SCAN` is the number of a [`ScanPosition`]. A key that exists from the first call to
+//! the last is returned at least once. In a transaction, the call with cursor 0 returns uncommitted
+//! keys, and no call returns keys that the transaction has removed. In a cluster, the keys are
+//! those of the command's [`Scope`].
+//!
+//! Each store has its own order of keys. So on a replicated server, where a client may reach another
+//! node at any time, a cursor also names its node. In a sharded cluster it names the shards of its scan,
+//! which must not continue without one of them.
+
+use aryavarth::ScanPosition;
+use aryavarth_acl::spec::arg;
+use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
+use aryavarth_keyspace::handles::all_keys::{self, OnCorruption, POSITION_BITS, Scan, Types};
+use aryavarth_keyspace::scope::Scope;
+use aryavarth_keyspace::{Context, ReadFrom};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_types::types::ValueType;
+
+use crate::definition::Command;
+use crate::element_scan::parse_cursor;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("keys", keys)
+        .arity(2)
+        .flags("readonly")
+        .categories("keyspace dangerous")
+        .about_all_keys()
+        .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
+        .docs(
+            "Lists the keys of the database whose names fit a pattern",
+            "1.0.0",
+            "O(N) for N keys of the database, whose names are read from the log",
+        )
+        .arguments(&[arg::pattern("pattern")]),
+    Command::new("scan", scan)
+        .arity(-2)
+        .flags("readonly")
+        .about_all_keys()
+        .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
+        .docs("Lists the next page of keys, from a cursor", "2.8.0", "O(N) for a COUNT of N")
+        .arguments(&[
+            arg::integer("cursor"),
+            arg::MATCH,
+            arg::COUNT,
+            arg::string("type").token("TYPE").optional().since("6.0.0"),
+            arg::token("strict", "STRICT").optional(),
+        ]),
+];
+
+/// The default of `COUNT`, as in Redis.
+const DEFAULT_COUNT: usize = 10;
+
+const MARKS: u64 = u16::MAX as u64;
+
+const CURSOR_OF_OTHER_NODE: CommandError =
+    CommandError::text("ERR invalid cursor: another node has returned it");
+const CURSOR_OF_OTHER_SHARDS: CommandError = CommandError::text(
+    "TRYAGAIN The shards of this node changed during the scan; try again from cursor 0",
+);
+
+/// `KEYS pattern`
+fn keys(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    all_keys::show_matching(cx, &args[1], reply)
+}
+
+/// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [STRICT]`
+fn scan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let cursor = parse_cursor(&args[1])?;
+    let mut asked = parse_options(args)?;
+    let scope = cx.scope_of_pattern(asked.pattern.as_deref().unwrap_or(b"*"))?;
+    let mark = mark(cx, &scope);
+    asked.from = position(cx, cursor, mark)?;
+    asked.cursor_base = mark << POSITION_BITS;
+    all_keys::show_page(cx, scope, asked, reply)
+}
+
+/// The part of a cursor that names this node or its shards; 0 on a single server.
+fn mark(cx: &Context<'_, '_>, scope: &Scope) -> u64 {
+    if cx.caller.flags.part().is_some() {
+        // The node that asks adds its own mark.
+        return 0;
+    }
+    let named = cx.replicated_node().map(|node| node.0).or_else(|| scope.fingerprint());
+    named.map_or(0, |number| number % MARKS + 1)
+}
+
+/// Where the scan with this cursor continues.
+fn position(cx: &Context<'_, '_>, cursor: u64, mark: u64) -> Result<ScanPosition, CommandError> {
+    if mark == 0 || cursor >> POSITION_BITS == mark {
+        // A cursor from another server may be past the end.
+        let position = ScanPosition::from_number(cursor - (mark << POSITION_BITS));
+        return Ok(position.unwrap_or(ScanPosition::LAST));
+    }
+    match cx.caller.reads {
+        _ if cursor != 0 && cx.is_sharded() => Err(CURSOR_OF_OTHER_SHARDS),
+        // A client that alternates between followers would begin again for ever.
+        ReadFrom::Replicas { .. } if cursor != 0 => Err(CURSOR_OF_OTHER_NODE),
+        // After a change of the leader, the scan begins again. It may return a key twice anyway.
+        _ => Ok(ScanPosition::START),
+    }
+}
+
+fn parse_options(args: Args<'_>) -> Result<Scan, CommandError> {
+    let mut asked = Scan {
+        from: ScanPosition::START,
+        count: DEFAULT_COUNT,
+        pattern: None,
+        types: Types::All,
+        on_corruption: OnCorruption::Skip,
+        cursor_base: 0,
+    };
+    let mut number = 2;
+    while number < args.len() {
+        if args.is(number, "STRICT") {
+            asked.on_corruption = OnCorruption::Fail;
+            number += 1;
+            continue;
+        }
+        let Some(value) = args.get(number + 1) else { return Err(CommandError::Syntax) };
+        if args.is(number, "COUNT") {
+            let count = parse_integer(value)?;
+            asked.count = usize::try_from(count).map_err(|_| CommandError::Syntax)?;
+            if asked.count == 0 {
+                return Err(CommandError::Syntax);
+            }
+        } else if args.is(number, "MATCH") {
+            asked.pattern = Some(value.to_vec());
+        } else if args.is(number, "TYPE") {
+            asked.types = ValueType::named(value).map_or(Types::None, Types::One);
+        } else {
+            return Err(CommandError::Syntax);
+        }
+        number += 2;
+    }
+    Ok(asked)
+}

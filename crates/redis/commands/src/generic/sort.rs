@@ -1,0 +1,323 @@
+//! `SORT`: the elements of a list, a set or a sorted set, or values that they lead to.
+//!
+//! ```text
+//!  SORT ids BY weight_* GET name_* GET data_*->city
+//!
+//!  element 7 ─▶ weight_7: its place    name_7, field `city` of data_7: what is returned for it
+//! ```
+use std::ops::Range;
+
+use aryavarth::limits::MAX_VALUE_LENGTH;
+use aryavarth_acl::spec::arg::{self, Argument};
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
+use aryavarth_keyspace::handles::batch_limits::TOO_MUCH;
+use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::handles::sequence;
+use aryavarth_resp::{Args, Arguments, Reply};
+use aryavarth_types::list::{End, List};
+use aryavarth_types::score;
+use aryavarth_types::types::ValueType;
+
+use crate::definition::Command;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("sort", sort)
+        .arity(-2)
+        .flags("write denyoom")
+        .key(1, "RO access")
+        .key_found_by(|_| None, "RO access")
+        .key_found_by(target, "OW update")
+        .hits()
+        .docs(
+            "Orders a collection by its elements or by other keys, and can store the result",
+            "1.0.0",
+            "O(N*log N) for N elements, and a lookup for each element and pattern",
+        )
+        .arguments(&[
+            arg::KEY,
+            BY,
+            arg::LIMIT,
+            GET,
+            arg::ORDER,
+            ALPHA,
+            arg::key("destination", 2).token("STORE").optional(),
+        ]),
+    Command::new("sort_ro", sort)
+        .arity(-2)
+        .flags("readonly")
+        .key(1, "RO access")
+        .key_found_by(|_| None, "RO access")
+        .docs(
+            "Works as SORT, without STORE",
+            "7.0.0",
+            "O(N*log N) for N elements, and a lookup for each element and pattern",
+        )
+        .arguments(&[arg::KEY, BY, arg::LIMIT, GET, arg::ORDER, ALPHA]),
+];
+
+const BY: Argument = arg::key_pattern("pattern", 1).token("BY").optional();
+const GET: Argument =
+    arg::key_pattern("pattern", 1).token("GET").optional().multiple().repeat_token();
+const ALPHA: Argument = arg::token("sorting", "ALPHA").optional();
+
+/// The number of the key that `SORT` stores its result in. The last `STORE` counts.
+fn target(args: &dyn Arguments) -> Option<usize> {
+    let (mut number, mut found) = (2, None);
+    while number < args.count() {
+        let is = |option: &str| args.argument(number).eq_ignore_ascii_case(option.as_bytes());
+        if is("STORE") && number + 1 < args.count() {
+            found = Some(number + 1);
+        }
+        number += if is("LIMIT") {
+            3
+        } else if is("BY") || is("GET") || is("STORE") {
+            2
+        } else {
+            1
+        };
+    }
+    found
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Order {
+    Ascending,
+    Descending,
+}
+
+/// How elements are compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Comparison {
+    Numbers,
+    Texts,
+}
+
+struct Options<'a> {
+    by: Option<&'a [u8]>,
+    get: Vec<&'a [u8]>,
+    offset: i64,
+    /// All if negative.
+    count: i64,
+    order: Order,
+    comparison: Comparison,
+    target: Option<&'a [u8]>,
+}
+
+impl<'a> Options<'a> {
+    fn parse(cx: &Context<'_, '_>, args: Args<'a>) -> Result<Options<'a>, CommandError> {
+        let mut options = Options {
+            by: None,
+            get: Vec::new(),
+            offset: 0,
+            count: -1,
+            order: Order::Ascending,
+            comparison: Comparison::Numbers,
+            // The key that was found for the permissions.
+            target: target(&args).and_then(|number| args.get(number)),
+        };
+        let mut number = 2;
+        while number < args.len() {
+            let value = args.get(number + 1);
+            if args.is(number, "ASC") {
+                options.order = Order::Ascending;
+            } else if args.is(number, "DESC") {
+                options.order = Order::Descending;
+            } else if args.is(number, "ALPHA") {
+                options.comparison = Comparison::Texts;
+            } else if args.is(number, "LIMIT") && number + 2 < args.len() {
+                options.offset = parse_integer(&args[number + 1])?;
+                options.count = parse_integer(&args[number + 2])?;
+                number += 2;
+            } else if args.is(number, "STORE") && value.is_some() && cx.spec.may_write() {
+                number += 1;
+            } else if let Some(pattern) = value.filter(|_| args.is(number, "BY")) {
+                if pattern.contains(&b'*') {
+                    expect_access(cx, args, "BY")?;
+                }
+                options.by = Some(pattern);
+                number += 1;
+            } else if let Some(pattern) = value.filter(|_| args.is(number, "GET")) {
+                expect_access(cx, args, "GET")?;
+                options.get.push(pattern);
+                number += 1;
+            } else {
+                return Err(CommandError::Syntax);
+            }
+            number += 1;
+        }
+        Ok(options)
+    }
+
+    /// The places of the wanted elements among those in order.
+    fn places(&self, length: usize) -> Range<usize> {
+        let start = usize::try_from(self.offset).unwrap_or(0).min(length);
+        let count = usize::try_from(self.count).unwrap_or(usize::MAX);
+        start..start.saturating_add(count).min(length)
+    }
+}
+
+/// Refuses options that read any key. In a cluster, these keys may be on other nodes.
+fn expect_access(cx: &Context<'_, '_>, args: Args<'_>, option: &str) -> CommandResult {
+    let reason = if cx.is_sharded() {
+        "in Cluster mode."
+    } else if !cx.caller.login.last_seen().permits_reading_all_keys(cx.spec, &args, cx.database()) {
+        "due to insufficient ACL permissions."
+    } else {
+        return Ok(());
+    };
+    Err(CommandError::new(format!("ERR {option} option of SORT denied {reason}")))
+}
+
+/// The string that a pattern leads to: the element takes the place of the first `*`. Behind `->`
+/// stands a field of a hash. `#` is the element itself.
+fn follow(
+    cx: &mut Context<'_, '_>,
+    pattern: &[u8],
+    element: &[u8],
+) -> Result<Option<Vec<u8>>, CommandError> {
+    // The number of lookups (elements × patterns) may be too large for a worker.
+    cx.work().count_element()?;
+    if pattern == b"#" {
+        return Ok(Some(element.to_vec()));
+    }
+    let Some(star) = pattern.iter().position(|byte| *byte == b'*') else { return Ok(None) };
+    let (before, behind) = (&pattern[..star], &pattern[star + 1..]);
+    let arrow = behind.windows(2).position(|bytes| bytes == b"->");
+    let (behind, field) = match arrow.filter(|arrow| arrow + 2 < behind.len()) {
+        Some(arrow) => (&behind[..arrow], Some(&behind[arrow + 2..])),
+        None => (behind, None),
+    };
+    let key = [before, element, behind].concat();
+    let value_type = if field.is_some() { ValueType::Hash } else { ValueType::String };
+    if cx.key(&key).has_other_type(value_type)? {
+        return Ok(None);
+    }
+    let Some(field) = field else { return Ok(cx.string(&key).value()?.map(|value| value.bytes)) };
+    cx.hash(&key).get(field, |value| value.map(<[u8]>::to_vec))
+}
+
+/// Sorts elements.
+fn sort_elements(
+    cx: &mut Context<'_, '_>,
+    elements: Vec<Vec<u8>>,
+    by: Option<&[u8]>,
+    options: &Options<'_>,
+) -> Result<Vec<Vec<u8>>, CommandError> {
+    let mut weighted = Vec::with_capacity(elements.len());
+    for element in elements {
+        let weight = match by {
+            Some(pattern) => follow(cx, pattern, &element)?,
+            None => cx.check_memory().map(|()| Some(element.clone()))?,
+        };
+        weighted.push((weight, element));
+    }
+    let ordered = |ordering: std::cmp::Ordering| match options.order {
+        Order::Ascending => ordering,
+        Order::Descending => ordering.reverse(),
+    };
+    if options.comparison == Comparison::Texts {
+        weighted.sort_by(|(one, _), (other, _)| ordered(one.cmp(other)));
+        return Ok(weighted.into_iter().map(|(_, element)| element).collect());
+    }
+    let error = CommandError::text("ERR One or more scores can't be converted into double");
+    let mut numbered = Vec::with_capacity(weighted.len());
+    for (weight, element) in weighted {
+        // An element without a weight counts as 0.
+        let number = weight.map_or(Some(0.0), |weight| score::parse_weight(&weight));
+        let Some(number) = number else { return Err(error) };
+        // Numbers are compared, so 0 and -0 are the same.
+        numbered.push((number + 0.0, element));
+    }
+    numbered.sort_by(|(one, element), (other, other_element)| {
+        ordered(one.total_cmp(other).then_with(|| element.cmp(other_element)))
+    });
+    Ok(numbered.into_iter().map(|(_, element)| element).collect())
+}
+
+/// The elements that the options select, in order.
+fn select(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    options: &Options<'_>,
+) -> Result<Vec<Vec<u8>>, CommandError> {
+    let is_constant = options.by.is_some_and(|pattern| !pattern.contains(&b'*'));
+    let first = if options.order == Order::Ascending { End::Left } else { End::Right };
+    if is_constant
+        && let Some(found) = sequence::elements_at(cx, key, first, |length| options.places(length))?
+    {
+        return Ok(found);
+    }
+    let (value_type, mut elements) = sequence::elements(cx, key)?;
+    let is_plain_set = value_type == ValueType::Set;
+    if !is_constant {
+        elements = sort_elements(cx, elements, options.by, options)?;
+    } else if is_plain_set && (options.target.is_some() || cx.mode == Mode::Transaction) {
+        // A set has no order, but what is stored or returned to a script must have one.
+        elements.sort_unstable();
+        if options.order == Order::Descending {
+            elements.reverse();
+        }
+    } else if !is_plain_set && options.order == Order::Descending {
+        elements.reverse();
+    }
+    let places = options.places(elements.len());
+    elements.truncate(places.end);
+    elements.drain(..places.start);
+    Ok(elements)
+}
+
+/// `SORT key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern …]] [ASC | DESC] [ALPHA]
+/// [STORE destination]`
+fn sort(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let options = Options::parse(cx, args)?;
+    if options.by.is_some() || !options.get.is_empty() {
+        cx.see_uncommitted();
+        cx.work().read_other_keys();
+    }
+    let elements = select(cx, &args[1], &options)?;
+    if let Some(target) = options.target {
+        return store(cx, target, elements, &options.get, reply);
+    }
+    reply.array(elements.len() * options.get.len().max(1));
+    for element in elements {
+        if options.get.is_empty() {
+            reply.bulk(&element);
+        }
+        for pattern in &options.get {
+            reply.bulk_or_null(follow(cx, pattern, &element)?.as_deref());
+        }
+        if reply.overflows() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Stores elements, or the values that they lead to, as a list. Replies with its length.
+fn store(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    elements: Vec<Vec<u8>>,
+    patterns: &[&[u8]],
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let (mut values, mut bytes) = (Vec::new(), 0);
+    for element in &elements {
+        for pattern in patterns {
+            let value = follow(cx, pattern, element)?.unwrap_or_default();
+            bytes += value.len();
+            // Many elements may lead to the same long value.
+            if bytes > MAX_VALUE_LENGTH {
+                return Err(TOO_MUCH);
+            }
+            values.push(value);
+        }
+    }
+    let values = if patterns.is_empty() { elements } else { values };
+    let mut list = List::default();
+    list.push(End::Right, values.iter().map(Vec::as_slice));
+    cx.list(key).replace(&list, "sortstore")?;
+    reply.count(values.len());
+    Ok(())
+}

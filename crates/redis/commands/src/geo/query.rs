@@ -1,0 +1,333 @@
+//! The common part of all searches: options, order and replies.
+
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
+use aryavarth_keyspace::handles::sorted_set::Points;
+use aryavarth_resp::{Args, Arguments, Reply};
+use aryavarth_types::geo::area::{Area, Shape};
+use aryavarth_types::geo::search::{Found, search};
+use aryavarth_types::geo::{Point, Unit};
+use aryavarth_types::score;
+use aryavarth_types::sorted_set::SortedSet;
+
+use super::{UNKNOWN_MEMBER, parse_point, parse_unit, show_distance, show_point};
+use crate::sorted_set::replace;
+
+/// The order of the members, by their distance from the center.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Order {
+    Ascending,
+    Descending,
+}
+
+/// The scores of a stored result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stored {
+    Points,
+    Distances,
+}
+
+/// The number of the key that `GEORADIUS` stores its result in, and the scores there. The last
+/// `STORE` or `STOREDIST` counts. The options begin at argument `from`.
+pub(super) fn target(args: &dyn Arguments, from: usize) -> Option<(usize, Stored)> {
+    let (mut number, mut found) = (from, None);
+    while number + 1 < args.count() {
+        let is = |option: &str| args.argument(number).eq_ignore_ascii_case(option.as_bytes());
+        let stored = match number {
+            _ if is("STORE") => Some(Stored::Points),
+            _ if is("STOREDIST") => Some(Stored::Distances),
+            _ => None,
+        };
+        found = stored.map(|stored| (number + 1, stored)).or(found);
+        number += if stored.is_some() || is("COUNT") { 2 } else { 1 };
+    }
+    found
+}
+
+/// The command that the options belong to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Taker {
+    Radius,
+    ReadOnlyRadius,
+    Search,
+    SearchStore,
+}
+
+impl Taker {
+    fn is_search(self) -> bool {
+        matches!(self, Taker::Search | Taker::SearchStore)
+    }
+}
+
+/// How the center was given.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    Member,
+    Point,
+}
+
+/// A search.
+pub(super) struct Query<'a> {
+    taker: Taker,
+    /// The name of the command, as the client has written it.
+    name: &'a [u8],
+    center: Option<(Origin, Point)>,
+    shape: Option<Shape>,
+    /// The unit of all distances.
+    unit: Unit,
+    order: Option<Order>,
+    count: Option<usize>,
+    /// `ANY`: returns the first members found, instead of the nearest ones.
+    is_any: bool,
+    has_distances: bool,
+    has_hashes: bool,
+    has_points: bool,
+    target: Option<&'a [u8]>,
+    stored: Stored,
+}
+
+impl<'a> Query<'a> {
+    /// A search without options so far. `args` begin with the name of the command.
+    pub(super) fn new(taker: Taker, args: Args<'a>) -> Query<'a> {
+        Query {
+            taker,
+            name: args.get(0).unwrap_or_default(),
+            center: None,
+            shape: None,
+            unit: Unit::METERS,
+            order: None,
+            count: None,
+            is_any: false,
+            has_distances: false,
+            has_hashes: false,
+            has_points: false,
+            target: None,
+            stored: Stored::Points,
+        }
+    }
+
+    /// Stores the result in `key`.
+    pub(super) fn store_in(&mut self, key: Option<&'a [u8]>) {
+        self.target = key;
+    }
+
+    pub(super) fn begin_at(&mut self, longitude: &[u8], latitude: &[u8]) -> CommandResult {
+        self.center = Some((Origin::Point, parse_point(longitude, latitude)?));
+        Ok(())
+    }
+
+    /// Uses a member of `set` as the center. If the set does not exist, the result is empty for any
+    /// center.
+    pub(super) fn begin_at_member(
+        &mut self,
+        set: Option<&SortedSet>,
+        member: &[u8],
+    ) -> CommandResult {
+        let score = set.map_or(Some(0.0), |set| set.score(member));
+        self.center = Some((Origin::Member, Point::of_score(score.ok_or(UNKNOWN_MEMBER)?)));
+        Ok(())
+    }
+
+    pub(super) fn within_circle(&mut self, radius: &[u8], unit: &[u8]) -> CommandResult {
+        let radius = score::parse(radius).ok_or(CommandError::text("ERR need numeric radius"))?;
+        if radius < 0.0 {
+            return Err(CommandError::text("ERR radius cannot be negative"));
+        }
+        self.unit = parse_unit(unit)?;
+        self.shape = Some(Shape::Circle { radius: self.unit.to_meters(radius) });
+        Ok(())
+    }
+
+    fn within_box(&mut self, width: &[u8], height: &[u8], unit: &[u8]) -> CommandResult {
+        let width = score::parse(width).ok_or(CommandError::text("ERR need numeric width"))?;
+        let height = score::parse(height).ok_or(CommandError::text("ERR need numeric height"))?;
+        if width < 0.0 || height < 0.0 {
+            return Err(CommandError::text("ERR height or width cannot be negative"));
+        }
+        self.unit = parse_unit(unit)?;
+        let (width, height) = (self.unit.to_meters(width), self.unit.to_meters(height));
+        self.shape = Some(Shape::Box { width, height });
+        Ok(())
+    }
+
+    /// Parses the options.
+    pub(super) fn parse(&mut self, args: Args<'a>, set: Option<&SortedSet>) -> CommandResult {
+        if self.taker == Taker::Radius
+            && let Some((number, stored)) = target(&args, 0)
+        {
+            (self.target, self.stored) = (args.get(number), stored);
+        }
+        let mut rest = args;
+        while !rest.is_empty() {
+            let taken = match self.parse_flag(rest) {
+                true => 1,
+                false => self.parse_option(rest, set)?,
+            };
+            rest = rest.from(taken);
+        }
+        self.check()
+    }
+
+    /// Whether the first word is an option without a value.
+    fn parse_flag(&mut self, args: Args<'a>) -> bool {
+        if args.is(0, "WITHDIST") {
+            self.has_distances = true;
+        } else if args.is(0, "WITHHASH") {
+            self.has_hashes = true;
+        } else if args.is(0, "WITHCOORD") {
+            self.has_points = true;
+        } else if args.is(0, "ANY") {
+            self.is_any = true;
+        } else if args.is(0, "ASC") {
+            self.order = Some(Order::Ascending);
+        } else if args.is(0, "DESC") {
+            self.order = Some(Order::Descending);
+        } else if args.is(0, "STOREDIST") && self.taker == Taker::SearchStore {
+            self.stored = Stored::Distances;
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// Parses an option with its values. Returns how many words it has.
+    fn parse_option(
+        &mut self,
+        args: Args<'a>,
+        set: Option<&SortedSet>,
+    ) -> Result<usize, CommandError> {
+        let has = |word: &str, values: usize| args.is(0, word) && args.len() > values;
+        let (taker, origin) = (self.taker, self.center.map(|(origin, _)| origin));
+        if has("COUNT", 1) {
+            let count = usize::try_from(parse_integer(&args[1])?).ok().filter(|count| *count > 0);
+            self.count = Some(count.ok_or(CommandError::text("ERR COUNT must be > 0"))?);
+            return Ok(2);
+        }
+        if taker == Taker::Radius && (has("STORE", 1) || has("STOREDIST", 1)) {
+            // `parse` has set the key.
+            return Ok(2);
+        }
+        if !taker.is_search() {
+            return Err(CommandError::Syntax);
+        }
+        if has("FROMMEMBER", 1) && origin != Some(Origin::Point) {
+            self.begin_at_member(set, &args[1])?;
+            return Ok(2);
+        }
+        if has("FROMLONLAT", 2) && origin != Some(Origin::Member) {
+            self.begin_at(&args[1], &args[2])?;
+            return Ok(3);
+        }
+        if has("BYRADIUS", 2) && !matches!(self.shape, Some(Shape::Box { .. })) {
+            self.within_circle(&args[1], &args[2])?;
+            return Ok(3);
+        }
+        if has("BYBOX", 3) && !matches!(self.shape, Some(Shape::Circle { .. })) {
+            self.within_box(&args[1], &args[2], &args[3])?;
+            return Ok(4);
+        }
+        Err(CommandError::Syntax)
+    }
+
+    /// Checks that the options fit together.
+    fn check(&self) -> CommandResult {
+        let name = String::from_utf8_lossy(self.name);
+        let shows_more = self.has_distances || self.has_hashes || self.has_points;
+        if self.target.is_some() && shows_more {
+            let what = match self.taker {
+                Taker::SearchStore => "GEOSEARCHSTORE",
+                _ => "STORE option in GEORADIUS",
+            };
+            return Err(CommandError::new(format!(
+                "ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
+            )));
+        }
+        if self.taker.is_search() && self.center.is_none() {
+            return Err(CommandError::new(format!(
+                "ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}"
+            )));
+        }
+        if self.taker.is_search() && self.shape.is_none() {
+            return Err(CommandError::new(format!(
+                "ERR exactly one of BYRADIUS and BYBOX can be specified for {name}"
+            )));
+        }
+        if self.is_any && self.count.is_none() {
+            return Err(CommandError::text("ERR the ANY argument requires COUNT argument"));
+        }
+        Ok(())
+    }
+
+    /// Searches a sorted set and replies, or stores the result.
+    pub(super) fn run(
+        &self,
+        cx: &mut Context<'_, '_>,
+        index: Option<&Points>,
+        reply: &mut Reply<'_>,
+    ) -> CommandResult {
+        let set;
+        let found = match (index, self.center, self.shape) {
+            (Some(index), Some((_, center)), Some(shape)) => {
+                let area = Area { center, shape };
+                set = index.members_in(cx, &area, self.enough())?;
+                self.find(&set, &area)
+            }
+            _ => Vec::new(),
+        };
+        let Some(target) = self.target else {
+            self.show(&found, reply);
+            return Ok(());
+        };
+        let stored = found.iter().map(|found| match self.stored {
+            Stored::Points => (found.member, found.score),
+            Stored::Distances => (found.member, self.unit.from_meters(found.distance)),
+        });
+        let stored: SortedSet = stored.collect();
+        let event = if self.taker.is_search() { "geosearchstore" } else { "georadiusstore" };
+        replace(cx, target, &stored, event, reply)
+    }
+
+    /// Number of members after which the search ends.
+    fn enough(&self) -> usize {
+        self.count.filter(|_| self.is_any).unwrap_or(usize::MAX)
+    }
+
+    fn find<'s>(&self, set: &'s SortedSet, area: &Area) -> Vec<Found<'s>> {
+        let count = self.count.unwrap_or(usize::MAX);
+        let mut found = search(set, area, self.enough());
+        // Without an order, a count asks for the nearest members.
+        let is_nearest = self.count.is_some() && !self.is_any;
+        match self.order.or(is_nearest.then_some(Order::Ascending)) {
+            None => {}
+            Some(Order::Ascending) => {
+                found.sort_by(|one, other| one.distance.total_cmp(&other.distance));
+            }
+            Some(Order::Descending) => {
+                found.sort_by(|one, other| other.distance.total_cmp(&one.distance));
+            }
+        }
+        found.truncate(count);
+        found
+    }
+
+    fn show(&self, found: &[Found<'_>], reply: &mut Reply<'_>) {
+        let details = [self.has_distances, self.has_hashes, self.has_points];
+        let details = details.into_iter().filter(|is_shown| *is_shown).count();
+        reply.array(found.len());
+        for found in found {
+            if details > 0 {
+                reply.array(1 + details);
+            }
+            reply.bulk(found.member);
+            if self.has_distances {
+                show_distance(self.unit.from_meters(found.distance), reply);
+            }
+            if self.has_hashes {
+                reply.integer(found.score as i64);
+            }
+            if self.has_points {
+                show_point(found.point, reply);
+            }
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! `GEOSEARCH` and `GEOSEARCHSTORE`.
+
+use aryavarth_acl::spec::arg::{self, Argument};
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_keyspace::handles::sorted_set::Points;
+use aryavarth_resp::{Args, Reply};
+
+use super::query::{Query, Taker};
+use super::{COUNT, LATITUDE, LONGITUDE, UNIT, WITHCOORD, WITHDIST, WITHHASH};
+use crate::definition::Command;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("geosearch", geosearch)
+        .arity(-7)
+        .flags("readonly")
+        .key(1, "RO access")
+        .docs(
+            "Finds the points in a circle or a rectangle",
+            "6.2.0",
+            "O(M*log M) for M points in up to nine grid cells around the area",
+        )
+        .arguments(&[arg::KEY, FROM, BY, arg::ORDER, COUNT, WITHCOORD, WITHDIST, WITHHASH]),
+    Command::new("geosearchstore", geosearchstore)
+        .arity(-8)
+        .flags("write denyoom")
+        .key(1, "OW update")
+        .key(2, "RO access")
+        .hits()
+        .docs(
+            "Writes the result of GEOSEARCH to a key",
+            "6.2.0",
+            "O(M*log M) for M points in up to nine grid cells around the area",
+        )
+        .arguments(&[
+            arg::key("destination", 0),
+            arg::key("source", 1),
+            FROM,
+            BY,
+            arg::ORDER,
+            COUNT,
+            arg::token("storedist", "STOREDIST").optional(),
+        ]),
+];
+
+const FROM: Argument = arg::one_of(
+    "from",
+    &[
+        arg::string("member").token("FROMMEMBER"),
+        arg::block("longitude_latitude", &[LONGITUDE, LATITUDE]).token("FROMLONLAT"),
+    ],
+);
+const BY: Argument = arg::one_of(
+    "by",
+    &[
+        arg::block("circle", &[arg::double("radius").token("BYRADIUS"), UNIT]),
+        arg::block("box", &[arg::double("width").token("BYBOX"), arg::double("height"), UNIT]),
+    ],
+);
+
+/// The points at `key`, among them the member that `FROMMEMBER` names.
+fn open(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    options: Args<'_>,
+) -> Result<Option<Points>, CommandError> {
+    let places = (1..options.len()).filter(|at| options.is(at - 1, "FROMMEMBER"));
+    let centers: Vec<&[u8]> = places.filter_map(|at| options.get(at)).collect();
+    Points::of(cx, key, &centers)
+}
+
+/// `GEOSEARCH key FROMMEMBER member | FROMLONLAT longitude latitude BYRADIUS radius unit | BYBOX
+/// width height unit [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]`
+fn geosearch(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let index = open(cx, &args[1], args.from(2))?;
+    let mut query = Query::new(Taker::Search, args);
+    query.parse(args.from(2), index.as_ref().map(Points::centers))?;
+    query.run(cx, index.as_ref(), reply)
+}
+
+/// `GEOSEARCHSTORE destination source …`, with the options of `GEOSEARCH` except `WITHCOORD` and
+/// its like, and with `STOREDIST`
+fn geosearchstore(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let index = open(cx, &args[2], args.from(3))?;
+    let mut query = Query::new(Taker::SearchStore, args);
+    query.store_in(args.get(1));
+    query.parse(args.from(3), index.as_ref().map(Points::centers))?;
+    query.run(cx, index.as_ref(), reply)
+}

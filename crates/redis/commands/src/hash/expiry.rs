@@ -1,0 +1,258 @@
+//! Deadlines of fields: `HEXPIRE HTTL HPERSIST` and others.
+//!
+//! All reply with a number for each field.
+
+use aryavarth::UnixMillis;
+use aryavarth_acl::spec::arg;
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::CommandResult;
+use aryavarth_keyspace::handles::Needed;
+use aryavarth_keyspace::handles::hash::NamedFields;
+use aryavarth_resp::{Args, OwnedRequest, Reply};
+use aryavarth_types::time_to_live::{self, Base, Condition, Now, Unit};
+
+use super::fields::{
+    NOT_POSITIVE, NOT_POSITIVE_OF_EXPIRE, move_options, parse_deadline, parse_names,
+};
+use super::{FIELDS, after_type};
+use crate::definition::{Command, Handler};
+
+pub(crate) const COMMANDS: &[Command] = &[
+    setting_expiry("hexpire", hexpire)
+        .docs(
+            "Lets hash fields expire after some seconds",
+            "7.4.0",
+            "O(log N) per field, with N stored elements",
+        )
+        .arguments(&[arg::KEY, arg::integer("seconds"), arg::EXPIRY_CONDITION, FIELDS]),
+    setting_expiry("hpexpire", hpexpire)
+        .docs(
+            "Lets hash fields expire after some milliseconds",
+            "7.4.0",
+            "O(log N) per field, with N stored elements",
+        )
+        .arguments(&[arg::KEY, arg::integer("milliseconds"), arg::EXPIRY_CONDITION, FIELDS]),
+    setting_expiry("hexpireat", hexpireat)
+        .docs(
+            "Gives hash fields a deadline, in seconds since 1970",
+            "7.4.0",
+            "O(log N) per field, with N stored elements",
+        )
+        .arguments(&[arg::KEY, arg::unix_time("unix-time-seconds"), arg::EXPIRY_CONDITION, FIELDS]),
+    setting_expiry("hpexpireat", hpexpireat)
+        .docs(
+            "Gives hash fields a deadline, in milliseconds since 1970",
+            "7.4.0",
+            "O(log N) per field, with N stored elements",
+        )
+        .arguments(&[
+            arg::KEY,
+            arg::unix_time("unix-time-milliseconds"),
+            arg::EXPIRY_CONDITION,
+            FIELDS,
+        ]),
+    Command::new("hpersist", hpersist)
+        .arity(-5)
+        .flags("write fast")
+        .key(1, "RW update")
+        .docs(
+            "Clears the deadlines of hash fields",
+            "7.4.0",
+            "O(log N) per field, with N stored elements",
+        )
+        .arguments(&[arg::KEY, FIELDS]),
+    reading_expiry("httl", httl).tips(&["nondeterministic_output"]).docs(
+        "Counts the seconds until hash fields expire",
+        "7.4.0",
+        "O(log N) per field, with N stored elements",
+    ),
+    reading_expiry("hpttl", hpttl).tips(&["nondeterministic_output"]).docs(
+        "Counts the milliseconds until hash fields expire",
+        "7.4.0",
+        "O(log N) per field, with N stored elements",
+    ),
+    reading_expiry("hexpiretime", hexpiretime).docs(
+        "Reads the deadlines of hash fields, in seconds since 1970",
+        "7.4.0",
+        "O(log N) per field, with N stored elements",
+    ),
+    reading_expiry("hpexpiretime", hpexpiretime).docs(
+        "Reads the deadlines of hash fields, in milliseconds since 1970",
+        "7.4.0",
+        "O(log N) per field, with N stored elements",
+    ),
+];
+
+const fn setting_expiry(name: &'static str, run: Handler) -> Command {
+    Command::new(name, run).arity(-6).flags("write fast").key(1, "RW update")
+}
+
+const fn reading_expiry(name: &'static str, run: Handler) -> Command {
+    Command::new(name, run)
+        .arity(-5)
+        .flags("readonly fast")
+        .key(1, "RO access")
+        .arguments(&[arg::KEY, FIELDS])
+}
+
+/// The reply for a field that does not exist.
+const NO_FIELD: i64 = -2;
+/// The reply for a field that never expires.
+const NO_DEADLINE: i64 = -1;
+
+/// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field …]`
+fn hexpire(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    expire(cx, args, (Unit::Seconds, Base::Now), reply)
+}
+
+/// `HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field …]`
+fn hpexpire(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    expire(cx, args, (Unit::Milliseconds, Base::Now), reply)
+}
+
+/// `HEXPIREAT key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field …]`
+fn hexpireat(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    expire(cx, args, (Unit::Seconds, Base::Epoch), reply)
+}
+
+/// `HPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field …]`
+fn hpexpireat(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    expire(cx, args, (Unit::Milliseconds, Base::Epoch), reply)
+}
+
+/// What `HEXPIRE` does to a field. The numbers are its replies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    NoField = NO_FIELD as isize,
+    ConditionFailed = 0,
+    Changed = 1,
+    /// The deadline has passed.
+    Removed = 2,
+}
+
+fn expire(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    unit: (Unit, Base),
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let moved = move_options(args, 1);
+    let args = moved.as_ref().map_or(args, OwnedRequest::args);
+    let condition = Condition::parse(&[&args[3]]).ok();
+    let first = if condition.is_some() { 4 } else { 3 };
+    let parsed = parse_deadline(cx, &args[2], unit)
+        .and_then(|deadline| Ok((deadline, parse_names(args, first, NOT_POSITIVE_OF_EXPIRE)?)));
+    let (deadline, names) = after_type(cx, &args[1], parsed)?;
+    let (condition, now) = (condition.unwrap_or_default(), cx.now());
+    let outcomes = cx.hash(&args[1]).change(names.iter(), |fields| {
+        let expire = |name| set_deadline(fields, name, deadline, condition, now);
+        let outcomes: Vec<Outcome> = names.iter().map(expire).collect();
+        let event = outcomes.iter().find_map(|outcome| match outcome {
+            Outcome::Changed => Some("hexpire"),
+            Outcome::Removed => Some("hdel"),
+            _ => None,
+        });
+        Ok((outcomes, event))
+    })?;
+    reply.array(outcomes.len());
+    outcomes.iter().for_each(|outcome| reply.integer(*outcome as i64));
+    Ok(())
+}
+
+fn set_deadline(
+    fields: &mut NamedFields,
+    name: &[u8],
+    deadline: UnixMillis,
+    condition: Condition,
+    now: UnixMillis,
+) -> Outcome {
+    let Some((_, current)) = fields.get(name) else { return Outcome::NoField };
+    let current = current.map(|at| at.0.cast_signed());
+    if !condition.holds(deadline.0.cast_signed(), current) {
+        return Outcome::ConditionFailed;
+    }
+    if deadline <= now {
+        fields.remove([name].into_iter());
+        return Outcome::Removed;
+    }
+    fields.set_deadline(name, Some(deadline));
+    Outcome::Changed
+}
+
+/// `HPERSIST key FIELDS numfields field [field …]`
+fn hpersist(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let names = after_type(cx, &args[1], parse_names(args, 2, NOT_POSITIVE))?;
+    cx.hash(&args[1]).change(names.iter(), |fields| {
+        let mut event = None;
+        reply.array(names.len());
+        for name in names.iter() {
+            reply.integer(match fields.get(name) {
+                None => NO_FIELD,
+                Some((_, None)) => NO_DEADLINE,
+                Some((_, Some(_))) => {
+                    fields.set_deadline(name, None);
+                    event = Some("hpersist");
+                    1
+                }
+            });
+        }
+        Ok(((), event))
+    })
+}
+
+/// `HTTL key FIELDS numfields field [field …]`
+fn httl(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    show_deadlines(cx, args, reply, |at, now| in_seconds(left(at, now)))
+}
+
+/// `HPTTL key FIELDS numfields field [field …]`
+fn hpttl(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    show_deadlines(cx, args, reply, left)
+}
+
+/// `HEXPIRETIME key FIELDS numfields field [field …]`
+fn hexpiretime(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    show_deadlines(cx, args, reply, |at, now| in_seconds(time_of_day(at, now)))
+}
+
+/// `HPEXPIRETIME key FIELDS numfields field [field …]`
+fn hpexpiretime(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    show_deadlines(cx, args, reply, time_of_day)
+}
+
+fn left(deadline: i64, now: Now) -> i64 {
+    time_to_live::remaining(deadline, now, Unit::Milliseconds)
+}
+
+fn time_of_day(deadline: i64, now: Now) -> i64 {
+    time_to_live::time_of_day(deadline, now, Unit::Milliseconds)
+}
+
+/// Rounds up, unlike `TTL` of keys.
+fn in_seconds(millis: i64) -> i64 {
+    millis.saturating_add(999).div_euclid(1000)
+}
+
+fn show_deadlines(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+    show: fn(i64, Now) -> i64,
+) -> CommandResult {
+    let now = cx.beginning();
+    // The type of the value is checked first.
+    let names = parse_names(args, 2, NOT_POSITIVE);
+    let needed: Vec<&[u8]> = args.iter().skip(2).collect();
+    cx.hash(&args[1]).view(Needed::Named(&needed), reply, |fields, reply| {
+        let Ok(names) = &names else { return };
+        reply.array(names.len());
+        fields.get_all(names.iter(), |field| {
+            reply.integer(match field.map(|field| field.deadline) {
+                None => NO_FIELD,
+                Some(None) => NO_DEADLINE,
+                Some(Some(at)) => show(at.0.cast_signed(), now),
+            });
+        });
+    })?;
+    names.map(|_| ())
+}

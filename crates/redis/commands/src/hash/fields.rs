@@ -1,0 +1,82 @@
+//! The arguments `FIELDS numfields field …`, and the deadlines of fields.
+
+use aryavarth::UnixMillis;
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, parse_integer};
+use aryavarth_resp::{Args, OwnedRequest};
+use aryavarth_types::hash::LATEST_DEADLINE;
+use aryavarth_types::integer;
+use aryavarth_types::time_to_live::{Base, Expiry, Unit};
+
+/// The error if `numfields` is not positive. `HEXPIRE` and similar commands return another text.
+pub(super) const NOT_POSITIVE: CommandError =
+    CommandError::text("ERR Number of fields must be a positive integer");
+pub(super) const NOT_POSITIVE_OF_EXPIRE: CommandError =
+    CommandError::text("ERR Parameter `numFields` should be greater than 0");
+
+/// Parses `FIELDS numfields field …` from argument `from` to the end. Returns the names.
+///
+/// # Errors
+/// `not_positive` if `numfields` is not a positive number. Also if it is not the number of names.
+pub(super) fn parse_names(
+    args: Args<'_>,
+    from: usize,
+    not_positive: CommandError,
+) -> Result<Args<'_>, CommandError> {
+    if !args.is(from, "FIELDS") {
+        return Err(CommandError::text(
+            "ERR Mandatory argument FIELDS is missing or not at the right position",
+        ));
+    }
+    let count = args.get(from + 1).and_then(integer::parse_i64).filter(|count| *count > 0);
+    let (count, names) = (count.ok_or(not_positive)?, args.from(from + 2));
+    if usize::try_from(count) != Ok(names.len()) {
+        return Err(CommandError::text(
+            "ERR The `numfields` parameter must match the number of arguments",
+        ));
+    }
+    Ok(names)
+}
+
+/// The options of `HEXPIRE`, `HGETEX`, `HSETEX` and similar commands.
+const OPTIONS: [&str; 12] =
+    ["NX", "XX", "GT", "LT", "FNX", "FXX", "EX", "PX", "EXAT", "PXAT", "KEEPTTL", "PERSIST"];
+
+/// The request with the options that follow the fields moved in front of `FIELDS`. `None` if no
+/// option follows them. Redis accepts both orders since 8.6. Each field takes `width` words.
+pub(super) fn move_options(args: Args<'_>, width: usize) -> Option<OwnedRequest> {
+    let start = (2..args.len()).find(|number| args.is(*number, "FIELDS"))?;
+    let count = usize::try_from(integer::parse_i64(args.get(start + 1)?)?).ok()?;
+    let end = count.checked_mul(width)?.checked_add(start + 2)?;
+    let next = args.get(end)?;
+    if !OPTIONS.iter().any(|option| next.eq_ignore_ascii_case(option.as_bytes())) {
+        return None;
+    }
+    let (first, rest) = args.split_at(start);
+    let (fields, options) = rest.split_at(end - start);
+    Some(OwnedRequest::of(first.iter().chain(options.iter()).chain(fields.iter())))
+}
+
+/// Parses the deadline of a field, which may have passed.
+///
+/// # Errors
+/// If it is not a number, negative, or later than Redis can store.
+pub(super) fn parse_deadline(
+    cx: &Context<'_, '_>,
+    amount: &[u8],
+    (unit, base): (Unit, Base),
+) -> Result<UnixMillis, CommandError> {
+    let amount = parse_integer(amount)?;
+    if amount < 0 {
+        return Err(CommandError::text("ERR invalid expire time, must be >= 0"));
+    }
+    let deadline = Expiry { amount, unit, base }.of_a_key(cx.beginning());
+    // The clock by which fields expire may be behind the time of day.
+    let deadline = deadline.map(|at| at.max(0).unsigned_abs());
+    // That clock may also be ahead, which must not make the latest deadline of a backup fail.
+    let deadline = match cx.caller.sender.is_trusted() {
+        true => deadline.map(|at| at.min(LATEST_DEADLINE)),
+        false => deadline.filter(|at| *at <= LATEST_DEADLINE),
+    };
+    deadline.map(UnixMillis).ok_or(CommandError::InvalidExpiry(cx.spec.full_name))
+}

@@ -1,0 +1,262 @@
+//! `HGETEX HSETEX HGETDEL`: read or set fields, and change their deadlines.
+
+use aryavarth::UnixMillis;
+use aryavarth_acl::spec::arg;
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult, clipped};
+use aryavarth_keyspace::handles::hash::NamedFields;
+use aryavarth_resp::{Args, OwnedRequest, Reply};
+use aryavarth_types::integer;
+use aryavarth_types::time_to_live::parse_unit;
+
+use super::fields::{NOT_POSITIVE, move_options, parse_deadline, parse_names};
+use super::{FIELDS, after_type};
+use crate::definition::Command;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("hgetex", hgetex)
+        .arity(-5)
+        .flags("write fast")
+        .key(1, "RW access update")
+        .docs(
+            "Reads hash fields, and can set or clear their deadlines",
+            "8.0.0",
+            "O(log N) per field, with N stored elements",
+        )
+        .arguments(&[arg::KEY, arg::EXPIRY_OR_PERSIST, FIELDS]),
+    Command::new("hsetex", hsetex)
+        .arity(-6)
+        .flags("write denyoom fast")
+        .key(1, "RW update")
+        .docs(
+            "Writes hash fields with a common condition and deadline",
+            "8.0.0",
+            "O(log N) per field, with N stored elements",
+        )
+        .arguments(&[
+            arg::KEY,
+            arg::one_of("key-condition", &[arg::token("nx", "NX"), arg::token("xx", "XX")])
+                .optional(),
+            arg::one_of("condition", &[arg::token("fnx", "FNX"), arg::token("fxx", "FXX")])
+                .optional(),
+            arg::EXPIRY_OR_KEEPTTL,
+            arg::block(
+                "fields",
+                &[
+                    arg::integer("numfields"),
+                    arg::block("data", &[arg::string("field"), arg::string("value")]).multiple(),
+                ],
+            )
+            .token("FIELDS"),
+        ]),
+    Command::new("hgetdel", hgetdel)
+        .only_removes()
+        .arity(-5)
+        .flags("write fast")
+        .key(1, "RW access delete")
+        .docs(
+            "Reads hash fields and removes them in one step",
+            "8.0.0",
+            "O(log N) per field, with N stored elements",
+        )
+        .arguments(&[arg::KEY, FIELDS]),
+];
+
+/// The new deadline of fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Lifetime {
+    /// Unchanged. A new field never expires.
+    Kept,
+    Endless,
+    Until(UnixMillis),
+}
+
+/// `HGETEX key [EX … | PX … | EXAT … | PXAT … | PERSIST] FIELDS numfields field [field …]`
+fn hgetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let moved = move_options(args, 1);
+    let args = moved.as_ref().map_or(args, OwnedRequest::args);
+    let parsed = parse_hgetex(cx, args);
+    let ((lifetime, names), now) = (after_type(cx, &args[1], parsed)?, cx.now());
+    cx.hash(&args[1]).change(names.iter(), |fields| {
+        let mut event = None;
+        reply.array(names.len());
+        for name in names.iter() {
+            let (value, deadline) = fields.get(name).unzip();
+            reply.bulk_or_null(value);
+            if let Some(deadline) = deadline {
+                event = event.or(change(fields, name, (deadline, lifetime), now));
+            }
+        }
+        Ok(((), event))
+    })
+}
+
+/// The new deadline, and the names of the fields.
+fn parse_hgetex<'a>(
+    cx: &Context<'_, '_>,
+    args: Args<'a>,
+) -> Result<(Lifetime, Args<'a>), CommandError> {
+    let (lifetime, first) = match parse_unit(&args[2]) {
+        Some(unit) => (Lifetime::Until(parse_deadline(cx, &args[3], unit)?), 4),
+        None if args.is(2, "PERSIST") => (Lifetime::Endless, 3),
+        None => (Lifetime::Kept, 2),
+    };
+    if args.len() < first + 2 {
+        return Err(CommandError::WrongArguments("hgetex"));
+    }
+    Ok((lifetime, parse_names(args, first, NOT_POSITIVE)?))
+}
+
+/// Changes the deadline of a field. Returns the event, if there is a change.
+fn change(
+    fields: &mut NamedFields,
+    name: &[u8],
+    (deadline, lifetime): (Option<UnixMillis>, Lifetime),
+    now: UnixMillis,
+) -> Option<&'static str> {
+    match lifetime {
+        Lifetime::Kept => None,
+        Lifetime::Endless => {
+            fields.set_deadline(name, None);
+            deadline.map(|_| "hpersist")
+        }
+        Lifetime::Until(at) if at <= now => {
+            fields.remove([name].into_iter());
+            Some("hdel")
+        }
+        Lifetime::Until(at) => {
+            fields.set_deadline(name, Some(at));
+            Some("hexpire")
+        }
+    }
+}
+
+/// `HGETDEL key FIELDS numfields field [field …]`
+fn hgetdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let names = after_type(cx, &args[1], parse_names(args, 2, NOT_POSITIVE))?;
+    cx.hash(&args[1]).change(names.iter(), |fields| {
+        let mut removed = 0;
+        reply.array(names.len());
+        for name in names.iter() {
+            reply.bulk_or_null(fields.get(name).map(|(value, _)| value));
+            removed += fields.remove([name].into_iter());
+        }
+        Ok(((), (removed > 0).then_some("hdel")))
+    })
+}
+
+/// When `HSETEX` sets fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Condition {
+    /// `FNX`: if the hash has none of them.
+    AllAbsent,
+    /// `FXX`: if the hash has all of them.
+    AllPresent,
+}
+
+impl Condition {
+    fn parse(option: &[u8]) -> Option<Condition> {
+        match option.to_ascii_uppercase().as_slice() {
+            b"FNX" => Some(Condition::AllAbsent),
+            b"FXX" => Some(Condition::AllPresent),
+            _ => None,
+        }
+    }
+}
+
+/// The arguments of `HSETEX` behind the key.
+struct SetOptions<'a> {
+    /// Whether the key must exist (`XX`), or must not (`NX`).
+    needs_key: Option<bool>,
+    condition: Option<Condition>,
+    lifetime: Lifetime,
+    /// Names and values in turn.
+    fields: Args<'a>,
+}
+
+impl<'a> SetOptions<'a> {
+    fn parse(cx: &Context<'_, '_>, args: Args<'a>) -> Result<SetOptions<'a>, CommandError> {
+        const WRONG_NUMBER: CommandError = CommandError::WrongArguments("hsetex");
+        let (mut needs_key, mut condition, mut lifetime, mut number) = (None, None, None, 2);
+        while !args.is(number, "FIELDS") {
+            let option = args.get(number).ok_or(WRONG_NUMBER)?;
+            let (unit, is_kept) = (parse_unit(option), option.eq_ignore_ascii_case(b"KEEPTTL"));
+            if let Some(new) = Condition::parse(option) {
+                if condition.replace(new).is_some() {
+                    return Err(CommandError::text(
+                        "ERR Only one of FXX or FNX arguments can be specified",
+                    ));
+                }
+            } else if args.is(number, "NX") || args.is(number, "XX") {
+                let is_needed = args.is(number, "XX");
+                if needs_key.replace(is_needed) == Some(!is_needed) {
+                    return Err(CommandError::Syntax);
+                }
+            } else if unit.is_none() && !is_kept {
+                let option = clipped(option);
+                return Err(CommandError::new(format!("ERR unknown argument: {option}")));
+            } else if lifetime.is_some() {
+                return Err(CommandError::text(
+                    "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified",
+                ));
+            } else if let Some(unit) = unit {
+                number += 1;
+                let amount = args.get(number).ok_or(WRONG_NUMBER)?;
+                lifetime = Some(Lifetime::Until(parse_deadline(cx, amount, unit)?));
+            } else {
+                lifetime = Some(Lifetime::Kept);
+            }
+            number += 1;
+        }
+        let count = integer::parse_i64(args.get(number + 1).ok_or(WRONG_NUMBER)?);
+        let count = count.filter(|count| (1..=i32::MAX.into()).contains(count));
+        let count = count.ok_or(CommandError::text("ERR invalid number of fields"))? as usize;
+        let fields = args.from(number + 2);
+        if fields.len() != 2 * count {
+            return Err(WRONG_NUMBER);
+        }
+        Ok(SetOptions {
+            needs_key,
+            condition,
+            lifetime: lifetime.unwrap_or(Lifetime::Endless),
+            fields,
+        })
+    }
+}
+
+/// `HSETEX key [NX | XX] [FNX | FXX] [EX … | PX … | EXAT … | PXAT … | KEEPTTL] FIELDS numfields
+/// field value [field value …]`
+fn hsetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let moved = move_options(args, 2);
+    let args = moved.as_ref().map_or(args, OwnedRequest::args);
+    let SetOptions { needs_key, condition, lifetime, fields } = SetOptions::parse(cx, args)?;
+    if let Some(is_needed) = needs_key
+        && (cx.hash(&args[1]).len()? > 0) != is_needed
+    {
+        reply.integer(0);
+        return Ok(());
+    }
+    let (mut hash, names) = (cx.hash(&args[1]), fields.iter().step_by(2));
+    let is_met = |stored: &mut NamedFields| {
+        condition.is_none_or(|condition| {
+            let is_present = condition == Condition::AllPresent;
+            fields.pairs().all(|(name, _)| stored.get(name).is_some() == is_present)
+        })
+    };
+    let is_set = match lifetime {
+        Lifetime::Until(deadline) => hash.set_until(fields, deadline, is_met)?,
+        _ => hash.change(names, |stored| {
+            if !is_met(stored) {
+                return Ok((false, None));
+            }
+            for (name, value) in fields.pairs() {
+                let kept = stored.get(name).filter(|_| lifetime == Lifetime::Kept);
+                let deadline = kept.and_then(|(_, deadline)| deadline);
+                stored.set(name, value, deadline);
+            }
+            Ok((true, Some("hset")))
+        })?,
+    };
+    reply.integer(i64::from(is_set));
+    Ok(())
+}

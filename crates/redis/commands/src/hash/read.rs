@@ -1,0 +1,256 @@
+//! Reads hashes: `HGET HMGET HGETALL HKEYS HVALS HLEN HEXISTS HSTRLEN HRANDFIELD HSCAN`.
+use aryavarth_acl::spec::arg;
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_keyspace::handles::Needed;
+use aryavarth_keyspace::handles::draws::OUT_OF_RANGE;
+use aryavarth_keyspace::random::generator;
+use aryavarth_resp::{Args, Protocol, Reply};
+use aryavarth_types::hash::{Field, Fields};
+use aryavarth_types::picks;
+
+use crate::definition::{Command, Handler};
+use crate::element_scan::{ElementScan, Scanned, show_page};
+use crate::random_elements::Wanted;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("hget", hget)
+        .arity(3)
+        .flags("readonly fast")
+        .key(1, "RO access")
+        .element(2)
+        .docs("Reads one field of a hash", "2.0.0", "O(log N) with N stored elements")
+        .arguments(&[arg::KEY, arg::string("field")]),
+    Command::new("hmget", hmget)
+        .arity(-3)
+        .flags("readonly fast")
+        .key(1, "RO access")
+        .docs(
+            "Reads the named fields of a hash",
+            "2.0.0",
+            "O(log N) per field, with N stored elements",
+        )
+        .arguments(&[arg::KEY, arg::string("field").multiple()]),
+    Command::new("hexists", hexists)
+        .arity(3)
+        .flags("readonly fast")
+        .key(1, "RO")
+        .element(2)
+        .docs("Checks that a hash has a field", "2.0.0", "O(log N) with N stored elements")
+        .arguments(&[arg::KEY, arg::string("field")]),
+    Command::new("hstrlen", hstrlen)
+        .arity(3)
+        .flags("readonly fast")
+        .key(1, "RO")
+        .element(2)
+        .docs("Counts the bytes in a hash field", "3.2.0", "O(log N) with N stored elements")
+        .arguments(&[arg::KEY, arg::string("field")]),
+    Command::new("hlen", hlen)
+        .arity(2)
+        .flags("readonly fast")
+        .key(1, "RO")
+        .docs("Counts the fields of a hash", "2.0.0", "O(log N) with N stored elements")
+        .arguments(&[arg::KEY]),
+    reading_all("hgetall", hgetall).docs(
+        "Reads a whole hash, as names and values",
+        "2.0.0",
+        "O(N) for N fields",
+    ),
+    reading_all("hkeys", hkeys).docs(
+        "Lists the field names of a hash",
+        "2.0.0",
+        "O(N) for N fields",
+    ),
+    reading_all("hvals", hvals).docs(
+        "Lists the values of a hash, without their names",
+        "2.0.0",
+        "O(N) for N fields",
+    ),
+    Command::new("hrandfield", hrandfield)
+        .arity(-2)
+        .flags("readonly")
+        .key(1, "RO access")
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Draws fields of a hash at random",
+            "6.2.0",
+            "O(log N) per drawn field, with N stored elements",
+        )
+        .arguments(&[
+            arg::KEY,
+            arg::block(
+                "options",
+                &[arg::integer("count"), arg::token("withvalues", "WITHVALUES").optional()],
+            )
+            .optional(),
+        ]),
+    Command::new("hscan", hscan)
+        .arity(-3)
+        .flags("readonly")
+        .key(1, "RO access")
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Reads the next page of a hash, from a cursor",
+            "2.8.0",
+            "O(log N + M) for a page of M, with N stored elements",
+        )
+        .arguments(&[
+            arg::KEY,
+            arg::integer("cursor"),
+            arg::MATCH,
+            arg::COUNT,
+            arg::token("novalues", "NOVALUES").optional(),
+        ]),
+];
+
+const fn reading_all(name: &'static str, run: Handler) -> Command {
+    Command::new(name, run)
+        .arity(2)
+        .flags("readonly")
+        .key(1, "RO access")
+        .tips(&["nondeterministic_output_order"])
+        .arguments(&[arg::KEY])
+}
+
+/// `HGET key field`
+fn hget(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let start = reply.buffer().len();
+    cx.hash(&args[1]).get(&args[2], |value| {
+        reply.buffer().truncate(start);
+        reply.bulk_or_null(value);
+    })
+}
+
+/// `HMGET key field [field …]`
+fn hmget(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let names = args.from(2);
+    let needed: Vec<&[u8]> = names.iter().collect();
+    cx.hash(&args[1]).view(Needed::Named(&needed), reply, |fields, reply| {
+        reply.array(names.len());
+        fields.get_all(names.iter(), |field| reply.bulk_or_null(field.map(|field| field.value)));
+    })
+}
+
+/// `HEXISTS key field`
+fn hexists(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let exists = cx.hash(&args[1]).get(&args[2], |value| value.is_some())?;
+    reply.integer(i64::from(exists));
+    Ok(())
+}
+
+/// `HSTRLEN key field`
+fn hstrlen(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let length = |value: Option<&[u8]>| value.map_or(0, <[u8]>::len);
+    reply.count(cx.hash(&args[1]).get(&args[2], length)?);
+    Ok(())
+}
+
+/// `HLEN key`
+fn hlen(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    reply.count(cx.hash(&args[1]).len()?);
+    Ok(())
+}
+
+/// `HGETALL key`
+fn hgetall(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let header = |reply: &mut Reply<'_>, count| reply.map(count);
+    cx.hash(&args[1]).show(reply, header, |reply, name, value| {
+        reply.bulk(name);
+        reply.bulk(value);
+    })
+}
+
+/// `HKEYS key`
+fn hkeys(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let header = |reply: &mut Reply<'_>, count| reply.array(count);
+    cx.hash(&args[1]).show(reply, header, |reply, name, _| reply.bulk(name))
+}
+
+/// `HVALS key`
+fn hvals(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let header = |reply: &mut Reply<'_>, count| reply.array(count);
+    cx.hash(&args[1]).show(reply, header, |reply, _, value| reply.bulk(value))
+}
+
+/// Maximum number of fields that `HRANDFIELD` returns with their values, as in Redis.
+const MOST_PAIRS: usize = i64::MAX as usize / 2;
+
+/// What `HRANDFIELD` returns of a field.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Shown {
+    Name,
+    /// `WITHVALUES`
+    Pair,
+}
+
+impl Shown {
+    fn header(self, count: usize, reply: &mut Reply<'_>) {
+        let is_flat = self == Shown::Pair && reply.protocol() == Protocol::Two;
+        reply.array(if is_flat { 2 * count } else { count });
+    }
+
+    fn show(self, field: Field<'_>, reply: &mut Reply<'_>) {
+        if self == Shown::Pair && reply.protocol() == Protocol::Three {
+            reply.array(2);
+        }
+        reply.bulk(field.name);
+        if self == Shown::Pair {
+            reply.bulk(field.value);
+        }
+    }
+}
+
+/// `HRANDFIELD key [count [WITHVALUES]]`
+fn hrandfield(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let pick =
+        |fields: &Fields<'_>, count| picks::distinct(count, fields.count_all(), &mut generator());
+    let Some(count) = args.get(2) else {
+        return cx.hash(&args[1]).view(Needed::Random(1), reply, |mut fields, reply| {
+            let field = pick(&fields, 1).first().and_then(|position| fields.nth(*position));
+            reply.bulk_or_null(field.map(|field| field.name));
+        });
+    };
+    let wanted = Wanted::parse(count)?;
+    let shown = match args.len() {
+        3 => Shown::Name,
+        4 if args.is(3, "WITHVALUES") => Shown::Pair,
+        _ => return Err(CommandError::Syntax),
+    };
+    if shown == Shown::Pair && wanted.count() > MOST_PAIRS {
+        return Err(OUT_OF_RANGE);
+    }
+    match wanted {
+        Wanted::Distinct(count) => {
+            cx.hash(&args[1]).view(Needed::Random(count), reply, |fields, reply| {
+                let picked = pick(&fields, count);
+                shown.header(picked.len(), reply);
+                picks::at(&picked, fields).for_each(|field| shown.show(field, reply));
+            })
+        }
+        Wanted::Repeated(count) => {
+            let (hash, draws) = cx.hash(&args[1]).draw(count)?;
+            let fields: Vec<Field<'_>> = hash.fields().collect();
+            shown.header(draws.count, reply);
+            draws.show(cx, fields.len(), reply, |position, reply| {
+                shown.show(fields[position], reply);
+            })
+        }
+    }
+}
+
+/// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
+fn hscan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let scan = ElementScan::parse(cx, args, Scanned::Hash)?;
+    let page = cx.hash(&args[1]).page(scan.request(), |fields, extent| {
+        let mut page = scan.page(fields.clone().map(|field| field.name), extent, reply)?;
+        for field in fields {
+            if page.has(field.name) {
+                page.add(field.name);
+                page.add_value(field.value);
+            }
+        }
+        Ok::<_, CommandError>(page)
+    })?;
+    show_page(page.transpose()?, reply);
+    Ok(())
+}

@@ -1,0 +1,32 @@
+//! The replies of `CLIENT HELP` and similar commands: the syntax and the summary of each subcommand.
+
+use aryavarth_acl::spec::Spec;
+use aryavarth_keyspace::error::CommandResult;
+use aryavarth_resp::Reply;
+
+use crate::definition::Definition;
+
+/// Replies with the help of the container whose `HELP` subcommand is `spec`.
+pub fn show<H>(spec: &Spec, subcommands: &[Definition<H>], reply: &mut Reply<'_>) -> CommandResult {
+    let entry = |subcommand: &Definition<H>| {
+        let arguments = subcommand.docs.arguments.iter();
+        let name = subcommand.name.to_uppercase();
+        (arguments.fold(name, |line, it| format!("{line} {it}")), subcommand.docs.summary)
+    };
+    let mut entries: Vec<_> =
+        subcommands.iter().filter(|it| it.name != "help").map(entry).collect();
+    entries.sort();
+    write(reply, &spec.full_name.trim_end_matches("|help").to_uppercase(), &entries);
+    Ok(())
+}
+
+/// Writes a heading, the syntax and the summary of each of `entries`, and those of `HELP`.
+pub fn write(reply: &mut Reply<'_>, container: &str, entries: &[(impl AsRef<str>, &str)]) {
+    reply.array(2 * entries.len() + 3);
+    reply.simple(&format!("{container} <subcommand> takes one of these forms:"));
+    let entries = entries.iter().map(|(syntax, summary)| (syntax.as_ref(), *summary));
+    for (syntax, summary) in entries.chain([("HELP", "Shows this list")]) {
+        reply.simple(syntax);
+        reply.simple(&format!("    {summary}."));
+    }
+}

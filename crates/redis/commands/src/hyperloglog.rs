@@ -1,0 +1,264 @@
+//! HyperLogLogs: strings that estimate how many different elements were added.
+//!
+//! Redis caches an estimate in the value when `PFCOUNT` computes it. Here a read does not write, so
+//! only estimates that came with a value are used.
+
+use aryavarth::UnixMillis;
+use aryavarth_acl::spec::arg;
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult, clipped};
+use aryavarth_keyspace::handles::distinct_keys::DistinctKeys;
+use aryavarth_keyspace::handles::string::StringBytes;
+use aryavarth_resp::{Args, Reply};
+use aryavarth_types::hyperloglog::{DenseUpdate, HEADER, Header, HyperLogLog, Registers};
+
+use super::definition::Command;
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command::new("pfadd", pfadd)
+        .arity(-2)
+        .flags("write denyoom fast")
+        .key(1, "RW insert")
+        .docs(
+            "Records items in a HyperLogLog, which estimates how many are distinct",
+            "2.8.9",
+            "O(N) for N items",
+        )
+        .arguments(&[arg::KEY, arg::string("element").optional().multiple()]),
+    Command::new("pfcount", pfcount)
+        .arity(-2)
+        .flags("readonly")
+        .keys_in(1, -1, 1, "RW access")
+        .docs(
+            "Estimates how many distinct items some HyperLogLogs have recorded together",
+            "2.8.9",
+            "O(N) for N keys, each with 16384 registers",
+        )
+        .arguments(&[arg::KEYS]),
+    Command::new("pfmerge", pfmerge)
+        .arity(-2)
+        .flags("write denyoom")
+        .key(1, "RW access insert")
+        .keys_in(2, -1, 1, "RO access")
+        .docs(
+            "Adds the items that other HyperLogLogs have recorded to the first one",
+            "2.8.9",
+            "O(N) for N keys, each with 16384 registers",
+        )
+        .arguments(&[arg::key("destkey", 0), arg::key("sourcekey", 1).multiple()]),
+    Command::new("pfdebug", pfdebug)
+        .arity(3)
+        .flags("write denyoom admin")
+        .key(2, "RW access")
+        .docs(
+            "Shows the registers or the encoding of a HyperLogLog, or makes it dense",
+            "2.8.9",
+            "O(1)",
+        )
+        .arguments(&[arg::string("subcommand"), arg::KEY]),
+    Command::new("pfselftest", pfselftest).arity(1).flags("admin").docs(
+        "Checks the HyperLogLog code against known counts",
+        "2.8.9",
+        "O(1)",
+    ),
+];
+
+/// How many elements `PFSELFTEST` adds, and the largest deviation of their estimate, in percent:
+/// six standard deviations.
+const TESTED_ELEMENTS: u64 = 100_000;
+const LARGEST_DEVIATION: u64 = 5;
+/// Maximum number of elements whose registers are read one by one. More elements need most chunks.
+const FEW_ELEMENTS: usize = 16;
+
+/// The HyperLogLog at `key`, and its deadline.
+fn load(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+) -> Result<Option<(HyperLogLog, Option<UnixMillis>)>, CommandError> {
+    let Some(value) = cx.string(key).value()? else { return Ok(None) };
+    Ok(Some((HyperLogLog::new(value.bytes)?, value.expires_at)))
+}
+
+fn store(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    value: &HyperLogLog,
+    expires_at: Option<UnixMillis>,
+) -> CommandResult {
+    cx.string(key).set(value.as_bytes(), expires_at, "pfadd")
+}
+
+/// `None` if the key does not exist.
+fn header(string: &mut StringBytes<'_, '_, '_>) -> Result<Option<Header>, CommandError> {
+    if !string.exists() {
+        return Ok(None);
+    }
+    Ok(Some(Header::new(&string.read(0..HEADER)?, string.len())?))
+}
+
+fn whole(string: &mut StringBytes<'_, '_, '_>) -> Result<HyperLogLog, CommandError> {
+    Ok(HyperLogLog::new(string.read(0..string.len())?)?)
+}
+
+/// `PFADD key [element [element …]]`
+fn pfadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let (elements, sparse_length) = (args.from(2), cx.config().hot().sparse_length());
+    let is_changed = cx.string(&args[1]).change(|string| {
+        let is_changed = match header(string)? {
+            Some(header) if header.is_dense() && elements.len() <= FEW_ELEMENTS => {
+                add_in_place(string, header, elements)?
+            }
+            _ => add_to_whole(string, elements, sparse_length)?,
+        };
+        Ok((is_changed, is_changed.then_some("pfadd")))
+    })?;
+    reply.integer(i64::from(is_changed));
+    Ok(())
+}
+
+/// Adds elements to a dense HyperLogLog. Returns whether it has changed.
+fn add_in_place(
+    string: &mut StringBytes<'_, '_, '_>,
+    header: Header,
+    elements: Args<'_>,
+) -> Result<bool, CommandError> {
+    let mut is_changed = false;
+    for update in elements.iter().map(DenseUpdate::of) {
+        let mut bytes = string.read(update.bytes())?;
+        if update.apply(&mut bytes) {
+            string.write(update.bytes().start, &bytes)?;
+            is_changed = true;
+        }
+    }
+    if is_changed {
+        // A Redis replica caches its own estimates, so it needs even an unchanged header.
+        string.write(0, &header.outdated())?;
+    }
+    Ok(is_changed)
+}
+
+/// Adds elements to any HyperLogLog, or to a new one. Returns whether it has changed.
+fn add_to_whole(
+    string: &mut StringBytes<'_, '_, '_>,
+    elements: Args<'_>,
+    sparse_length: usize,
+) -> Result<bool, CommandError> {
+    let mut value = if string.exists() { whole(string)? } else { HyperLogLog::default() };
+    let (mut is_changed, was_dense) = (!string.exists(), value.is_dense());
+    value.limit_sparse_form(sparse_length);
+    for element in elements.iter() {
+        is_changed |= value.add(element)?;
+    }
+    if is_changed {
+        value.outdate();
+        match was_dense {
+            true => string.write(0, value.as_bytes())?,
+            false => string.shift_to(value.into_bytes()),
+        }
+    }
+    Ok(is_changed)
+}
+
+/// `PFCOUNT key [key …]`
+fn pfcount(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let estimate = if args.len() == 2 {
+        let estimate = |string: &mut StringBytes<'_, '_, '_>| {
+            let Some(header) = header(string)? else { return Ok(0) };
+            header.cached_estimate().map_or_else(|| Ok(whole(string)?.estimate()?), Ok)
+        };
+        cx.string(&args[1]).inspect(estimate)?
+    } else {
+        cx.see_uncommitted();
+        let (registers, _) = merged(cx, args.from(1))?;
+        registers.estimate()
+    };
+    reply.integer(estimate.cast_signed());
+    Ok(())
+}
+
+/// The registers of all `keys`, and whether one of them is dense.
+fn merged(cx: &mut Context<'_, '_>, keys: Args<'_>) -> Result<(Registers, bool), CommandError> {
+    let (mut registers, mut is_dense) = (Registers::default(), false);
+    for key in DistinctKeys::of(keys.iter()).keys {
+        if let Some((value, _)) = load(cx, key)? {
+            value.merge_into(&mut registers)?;
+            is_dense |= value.is_dense();
+        }
+    }
+    Ok((registers, is_dense))
+}
+
+/// `PFMERGE destkey [sourcekey [sourcekey …]]`
+fn pfmerge(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let (registers, is_dense) = merged(cx, args.from(1))?;
+    let (value, expires_at) = load(cx, &args[1])?.unzip();
+    let mut value = value.unwrap_or_default();
+    value.limit_sparse_form(cx.config().hot().sparse_length());
+    if is_dense {
+        value.make_dense()?;
+    }
+    value.merge(&registers)?;
+    value.outdate();
+    store(cx, &args[1], &value, expires_at.flatten())?;
+    reply.ok();
+    Ok(())
+}
+
+/// `PFDEBUG GETREG|DECODE|ENCODING|TODENSE key`
+fn pfdebug(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let Some((mut value, expires_at)) = load(cx, &args[2])? else {
+        return Err(CommandError::text("ERR The specified key does not exist"));
+    };
+    let was_dense = value.is_dense();
+    let becomes_dense = args.is(1, "GETREG") || args.is(1, "TODENSE");
+    if becomes_dense && !was_dense {
+        value.make_dense()?;
+        store(cx, &args[2], &value, expires_at)?;
+    }
+    if args.is(1, "GETREG") {
+        let registers = value.registers()?;
+        reply.array(registers.values().len());
+        registers.values().iter().for_each(|value| reply.integer(i64::from(*value)));
+    } else if args.is(1, "TODENSE") {
+        reply.integer(i64::from(!was_dense));
+    } else if args.is(1, "ENCODING") {
+        reply.simple(if was_dense { "dense" } else { "sparse" });
+    } else if args.is(1, "DECODE") {
+        let runs = value.runs_as_text()?;
+        let runs = runs.ok_or(CommandError::text("ERR HLL encoding is not sparse"))?;
+        reply.bulk(runs.as_bytes());
+    } else {
+        let name = clipped(&args[1]);
+        return Err(CommandError::new(format!("ERR Unknown PFDEBUG subcommand '{name}'")));
+    }
+    Ok(())
+}
+
+/// `PFSELFTEST`: compares both forms of registers, and estimates with the truth.
+fn pfselftest(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    cx.compute(reply, |reply| {
+        let (mut value, mut dense) = (HyperLogLog::default(), HyperLogLog::default());
+        dense.make_dense()?;
+        let mut checkpoint = 1;
+        for number in 1..=TESTED_ELEMENTS {
+            value.add(&number.to_le_bytes())?;
+            dense.add(&number.to_le_bytes())?;
+            if number < checkpoint {
+                continue;
+            }
+            checkpoint *= 10;
+            let estimate = value.registers()?.estimate();
+            if value.registers()? != dense.registers()? {
+                return Err(CommandError::text("ERR TESTFAILED dense/sparse disagree"));
+            }
+            if estimate.abs_diff(number) > (number * LARGEST_DEVIATION).div_ceil(100) {
+                return Err(CommandError::new(format!(
+                    "ERR TESTFAILED Too big error. card:{number} abserr:{}",
+                    estimate.abs_diff(number)
+                )));
+            }
+        }
+        reply.ok();
+        Ok(())
+    })
+}

@@ -1,0 +1,265 @@
+//! Commands that change each match of a path, if it has their type.
+//!
+//! For a path with `$`, they reply a result or null for each match. For an old path, they reply the
+//! last result, or an error if there is none.
+
+use aryavarth_jsonpath::{Arithmetic, Budget, Path, Selection, Value, array, edit};
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult, clipped};
+use aryavarth_resp::{Args, Protocol, Reply};
+
+use super::document::{
+    Failure, NO_KEY, Steps, at_most, integer, missing_or, open, operand, unexpected,
+};
+use super::inspect::show_number;
+use super::view::{Needs, View};
+
+const NOT_AN_ARRAY: &str = "not an array";
+
+struct Results<T> {
+    path: Path,
+    /// `None` for a match of another type.
+    of_matches: Vec<Option<T>>,
+}
+
+impl<T> Results<T> {
+    fn last(&self) -> Option<&T> {
+        self.of_matches.iter().flatten().next_back()
+    }
+
+    /// `other` is a part of the error for an old path without results.
+    fn show(
+        &self,
+        reply: &mut Reply<'_>,
+        other: &str,
+        show: fn(&T, &mut Reply<'_>),
+    ) -> CommandResult {
+        if self.path.is_old() {
+            show(self.last().ok_or_else(|| missing_or(&self.path, other))?, reply);
+        } else {
+            self.show_all(reply, show);
+        }
+        Ok(())
+    }
+
+    fn show_all(&self, reply: &mut Reply<'_>, show: fn(&T, &mut Reply<'_>)) {
+        reply.array(self.of_matches.len());
+        for result in &self.of_matches {
+            match result {
+                Some(result) => show(result, reply),
+                None => reply.null(),
+            }
+        }
+    }
+}
+
+fn show_length(length: &usize, reply: &mut Reply<'_>) {
+    reply.count(*length);
+}
+
+/// Lets `edit` change the document, and saves it if there is a result.
+fn change<T>(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    path: Option<&[u8]>,
+    needs: Needs<'_>,
+    edit: impl FnOnce(&mut Value, &View<'_>, &mut Budget<'_>) -> Result<Vec<Option<T>>, Failure>,
+) -> Result<Results<T>, CommandError> {
+    let (mut document, mut steps) = (open(cx, key)?, Steps::new());
+    if !document.exists() {
+        return Err(NO_KEY);
+    }
+    let path = steps.path(cx, path)?;
+    let view = View::load(cx, &mut document, &path, needs)?;
+    let (of_matches, new) = steps.count(cx, |budget| {
+        let mut root = aryavarth_jsonpath::parse_within(&view.text, budget)?;
+        let results = edit(&mut root, &view, budget)?;
+        let new =
+            results.iter().any(Option::is_some).then(|| aryavarth_jsonpath::print(&root, budget));
+        Ok((results, new.transpose()?))
+    })?;
+    if let Some(new) = new {
+        view.store(cx, &mut document, new)?;
+        document.save(cx, cx.spec.name)?;
+    }
+    Ok(Results { path, of_matches })
+}
+
+/// `JSON.NUMINCRBY`, `JSON.NUMMULTBY` and `JSON.NUMPOWBY key path number`
+pub(super) fn compute(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    arithmetic: Arithmetic,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let (is_text, mut text) = (reply.protocol() == Protocol::Two, None);
+    let results = change(cx, &args[1], args.get(2), Needs::End, |root, view, budget| {
+        let Value::Number(right) = operand(&args[3], budget)? else {
+            return Err(CommandError::text("bad input number").into());
+        };
+        let results = edit::each(root, &view.path, budget, |value, _, _| {
+            let Value::Number(number) = value else { return Ok(None) };
+            *number = arithmetic.apply(number, &right)?;
+            Ok(Some(value.clone()))
+        })?;
+        // The text is printed before the write, as the budget may refuse it.
+        if is_text {
+            budget.allocate(results.len() * size_of::<&Value>())?;
+            let all = results.iter().map(|it| it.as_ref().unwrap_or(&Value::Null));
+            let selection = match view.path.is_old() {
+                true => Selection::One(
+                    all.rev()
+                        .find(|it| !it.is_null())
+                        .ok_or_else(|| missing_or(&view.path, "does not contains a number"))?,
+                ),
+                false => Selection::All(all.collect()),
+            };
+            text = Some(aryavarth_jsonpath::Layout::default().print(&selection, budget)?);
+        }
+        Ok(results)
+    })?;
+    match text {
+        Some(text) => reply.bulk(&text),
+        None => results.show_all(reply, show_number),
+    }
+    Ok(())
+}
+
+/// `JSON.TOGGLE key path`
+pub(super) fn toggle(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let results = change(cx, &args[1], args.get(2), Needs::End, |root, view, budget| {
+        Ok(edit::each(root, &view.path, budget, |value, _, _| {
+            let Value::Bool(is_set) = value else { return Ok(None) };
+            *is_set = !*is_set;
+            Ok(Some(*is_set))
+        })?)
+    })?;
+    match results.path.is_old() {
+        true => {
+            results.show(reply, "not a bool", |it, reply| reply.bulk(it.to_string().as_bytes()))
+        }
+        false => results.show(reply, "not a bool", |it, reply| reply.integer((*it).into())),
+    }
+}
+
+/// `JSON.CLEAR key [path]`
+pub(super) fn clear(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    at_most(cx, args, 3)?;
+    let results =
+        change(cx, &args[1], args.get(2), Needs::All, |root, view, budget| {
+            Ok(edit::each(root, &view.path, budget, |value, _, _| {
+                Ok(edit::clear(value).then_some(()))
+            })?)
+        })?;
+    reply.count(results.of_matches.iter().flatten().count());
+    Ok(())
+}
+
+/// `JSON.STRAPPEND key [path] value`
+pub(super) fn strappend(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    at_most(cx, args, 4)?;
+    let (path, argument) = (args.get(2).filter(|_| args.len() == 4), &args[args.len() - 1]);
+    let results = change(cx, &args[1], path, Needs::End, |root, view, budget| {
+        let Value::String(suffix) = operand(argument, budget)? else {
+            return Err(unexpected("string", &clipped(argument)).into());
+        };
+        Ok(edit::each(root, &view.path, budget, |value, _, budget| {
+            let Value::String(text) = value else { return Ok(None) };
+            // The string may double its capacity.
+            budget.allocate(2 * suffix.len())?;
+            text.push_str(&suffix);
+            Ok(Some(view.omitted + text.len()))
+        })?)
+    })?;
+    results.show(reply, "not a string", show_length)
+}
+
+/// `JSON.ARRAPPEND key path value [value …]`
+pub(super) fn arrappend(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let results = insert(cx, args, None, args.from(3))?;
+    // Here, Redis' error has the path as it was sent.
+    if results.path.is_old() && results.last().is_none() {
+        return Err(missing_or(results.path.as_str(), NOT_AN_ARRAY));
+    }
+    results.show(reply, NOT_AN_ARRAY, show_length)
+}
+
+/// `JSON.ARRINSERT key path index value [value …]`
+pub(super) fn arrinsert(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    insert(cx, args, Some(integer(&args[3])?), args.from(4))?.show(reply, NOT_AN_ARRAY, show_length)
+}
+
+fn insert(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    index: Option<i64>,
+    texts: Args<'_>,
+) -> Result<Results<usize>, CommandError> {
+    change(cx, &args[1], args.get(2), index.map_or(Needs::End, Needs::Gap), |root, view, budget| {
+        let new = texts.iter().map(|text| aryavarth_jsonpath::parse_within(text, budget));
+        let new = new.collect::<Result<Vec<Value>, _>>()?;
+        // The view of a long array is empty, and begins at the index if that is valid.
+        let index = index.map(|at| if at.unsigned_abs() <= view.omitted as u64 { 0 } else { at });
+        Ok(edit::each(root, &view.path, budget, |value, around, budget| {
+            let Value::Array(elements) = value else { return Ok(None) };
+            array::insert((elements, around), index, &new, budget)?;
+            Ok(Some(view.omitted + elements.len()))
+        })?)
+    })
+}
+
+/// `JSON.ARRPOP key [path [index]]`
+pub(super) fn arrpop(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    at_most(cx, args, 4)?;
+    let index = args.get(3).map_or(Ok(-1), integer)?;
+    let results = change(cx, &args[1], args.get(2), Needs::Item(index), |root, view, budget| {
+        Ok(edit::each(root, &view.path, budget, |value, _, budget| {
+            let Value::Array(elements) = value else { return Ok(None) };
+            let element = array::pop(elements, index, budget)?;
+            element.map(|it| aryavarth_jsonpath::print(&it, budget)).transpose().map(Some)
+        })?)
+    })?;
+    results.show(reply, NOT_AN_ARRAY, |text, reply| reply.bulk_or_null(text.as_deref()))
+}
+
+/// `JSON.ARRTRIM key path start stop`
+pub(super) fn arrtrim(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let (first, last) = (integer(&args[3])?, integer(&args[4])?);
+    let results =
+        change(cx, &args[1], args.get(2), Needs::Trim(first, last), |root, view, budget| {
+            Ok(edit::each(root, &view.path, budget, |value, _, budget| {
+                let Value::Array(elements) = value else { return Ok(None) };
+                array::trim(elements, first, last, budget)?;
+                Ok(Some(view.omitted + elements.len()))
+            })?)
+        })?;
+    results.show(reply, NOT_AN_ARRAY, show_length)
+}

@@ -1,0 +1,165 @@
+//! Reads documents, or parts of them, as text.
+
+use std::collections::HashSet;
+use std::rc::Rc;
+
+use aryavarth_jsonpath::{Budget, Layout, Path, Selection, Value};
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_keyspace::handles::document::Document;
+use aryavarth_resp::{Args, Reply};
+
+use super::document::{self, Failure, Steps, missing, open};
+use super::view::{Needs, View};
+
+/// `JSON.GET key [INDENT text] [NEWLINE text] [SPACE text] [path …]`
+pub(super) fn get(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let (document, mut steps) = (open(cx, &args[1])?, Steps::new());
+    let (layout, paths) = steps.count(cx, |budget| options(args.from(2), budget))?;
+    let text = match &paths[..] {
+        _ if !document.exists() => None,
+        [path] => {
+            Some(of_path(cx, document, path, layout, &mut steps)?.ok_or_else(|| missing(path))?)
+        }
+        paths => Some(of_paths(cx, document, paths, layout, &mut steps)?),
+    };
+    reply.bulk_or_null(text.as_deref());
+    Ok(())
+}
+
+/// `JSON.MGET key [key …] path`
+pub(super) fn mget(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let (keys, path) = args.from(1).split_at(args.len() - 2);
+    let (mut documents, mut length) = (Vec::new(), 0);
+    for key in keys.iter() {
+        let found = match Document::open(cx, key) {
+            Err(error) if error.is_wrong_type() => None,
+            opened => Some(opened?).filter(Document::exists),
+        };
+        length += found.as_ref().map_or(0, Document::copied);
+        cx.work().expect_bytes(length)?;
+        documents.push(found);
+    }
+    let mut steps = Steps::new();
+    let path = steps.path(cx, path.get(0))?;
+    // All texts are read first: a lack of memory is an error, but a long reply ends the connection.
+    let (mut texts, mut length) = (Vec::new(), 0);
+    for found in documents {
+        let text =
+            found.map_or(Ok(None), |it| of_path(cx, it, &path, Layout::default(), &mut steps))?;
+        length += text.as_ref().map_or(0, Vec::len);
+        cx.work().expect_bytes(length)?;
+        texts.push(text);
+    }
+    reply.array(texts.len());
+    texts.into_iter().for_each(|text| reply.bulk_or_null(text.as_deref()));
+    Ok(())
+}
+
+/// The layout, and at least one path.
+fn options<'a>(
+    args: Args<'a>,
+    budget: &mut Budget<'_>,
+) -> Result<(Layout<'a>, Vec<Path>), Failure> {
+    let (mut layout, mut paths) = (Layout::default(), Vec::new());
+    let mut words = args.iter();
+    while let Some(word) = words.next() {
+        let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+        let mut text = || words.next().ok_or(CommandError::WrongArguments("json.get"));
+        if is("INDENT") {
+            layout.indent = text()?;
+        } else if is("NEWLINE") {
+            layout.newline = text()?;
+        } else if is("SPACE") {
+            layout.space = text()?;
+        } else if is("FORMAT") {
+            return Err(CommandError::text("ERR the option FORMAT is not supported").into());
+        } else if !is("NOESCAPE") {
+            // `NOESCAPE` asks for what is always done: characters beyond ASCII have no escapes.
+            paths.push(document::path(Some(word), budget)?);
+        }
+    }
+    if paths.is_empty() {
+        paths.push(document::path(None, budget)?);
+    }
+    Ok((layout, paths))
+}
+
+/// `None` if an old path has no match.
+fn of_path(
+    cx: &mut Context<'_, '_>,
+    mut document: Document<'_>,
+    path: &Path,
+    layout: Layout<'_>,
+    steps: &mut Steps,
+) -> Result<Option<Vec<u8>>, CommandError> {
+    let View { text, path, .. } = View::load(cx, &mut document, path, Needs::All)?;
+    // It may share the text, which would then be copied.
+    drop(document);
+    steps.count(cx, |budget| {
+        if path.is_whole() && layout == Layout::default() {
+            let mut text = Rc::unwrap_or_clone(text);
+            if !path.is_old() {
+                budget.allocate(text.len())?;
+                text.reserve_exact(2);
+                text.insert(0, b'[');
+                text.push(b']');
+            }
+            return Ok(Some(text));
+        }
+        let root = aryavarth_jsonpath::parse_within(&text, budget)?;
+        let matches = path.select_within(&root, budget)?;
+        let selection = match path.is_old() {
+            true => matches.first().copied().map(Selection::One),
+            false => Some(Selection::All(matches)),
+        };
+        Ok(selection.map(|it| layout.print(&it, budget)).transpose()?)
+    })
+}
+
+/// An object with a member for each path. If one has `$`, all are treated so.
+fn of_paths(
+    cx: &mut Context<'_, '_>,
+    mut document: Document<'_>,
+    paths: &[Path],
+    layout: Layout<'_>,
+    steps: &mut Steps,
+) -> Result<Vec<u8>, CommandError> {
+    let (are_old, mut seen) = (paths.iter().all(Path::is_old), HashSet::new());
+    let paths: Vec<_> = paths.iter().filter(|path| seen.insert(path.as_str())).collect();
+    let (mut views, mut length, mut whole) = (Vec::new(), 0, Value::Null);
+    for path in &paths {
+        let view = View::load(cx, &mut document, path, Needs::All)?;
+        length += view.text.len();
+        // Views may overlap. From here on, it is cheaper if all paths share the whole document.
+        if length >= document.length() {
+            views.clear();
+            let text = document.text(cx)?;
+            whole = steps.parse(cx, &text)?;
+            break;
+        }
+        views.push((steps.parse(cx, &view.text)?, view.path));
+    }
+    steps.count(cx, |budget| {
+        let mut parts = Vec::new();
+        for (number, path) in paths.into_iter().enumerate() {
+            let (root, rest) =
+                views.get(number).map_or((&whole, path), |(root, rest)| (root, rest));
+            let matches = rest.select_within(root, budget)?;
+            let selection = match (are_old, matches.first().copied()) {
+                (true, first) => Selection::One(first.ok_or_else(|| missing(path.as_str()))?),
+                (false, _) => Selection::All(matches),
+            };
+            parts.push((path.as_str(), selection));
+        }
+        Ok(layout.print(&Selection::ByPath(parts), budget)?)
+    })
+}

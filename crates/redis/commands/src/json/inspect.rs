@@ -1,0 +1,278 @@
+//! Commands that describe each match of a path.
+//!
+//! For a path with `$`, they reply a result or null for each match. For an old path, they reply the
+//! result for the first match. Each command of Redis treats the other cases in its own way.
+
+use aryavarth_jsonpath::{Budget, JsonError, Path, Value, array};
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::CommandResult;
+use aryavarth_resp::{Args, Protocol, Reply};
+
+use super::document::{
+    NO_KEY, Steps, at_most, integer, missing, missing_or, open, operand, unexpected,
+};
+use super::view::{Needs, View};
+
+/// Why a command has no result. Only a missing key also concerns paths with `$`.
+#[derive(Clone, Copy)]
+enum Lack<'v> {
+    Key,
+    Match,
+    /// The match has another type.
+    Type(&'v Value),
+}
+
+/// `target` is the key and perhaps a path. `show` replies for a match, or returns `None` for another type.
+/// It also gets [`View::omitted`]. `otherwise` replies if there is no result.
+fn inspect(
+    cx: &mut Context<'_, '_>,
+    target: Args<'_>,
+    needs: Needs<'_>,
+    reply: &mut Reply<'_>,
+    show: impl Fn(&Value, usize, &mut Reply<'_>, &mut Budget<'_>) -> Result<Option<()>, JsonError>,
+    otherwise: fn(Lack<'_>, &Path, &mut Reply<'_>) -> CommandResult,
+) -> CommandResult {
+    let (mut document, mut steps) = (open(cx, &target[0])?, Steps::new());
+    let path = steps.path(cx, target.get(1))?;
+    if !document.exists() {
+        return otherwise(Lack::Key, &path, reply);
+    }
+    let view = View::load(cx, &mut document, &path, needs)?;
+    steps.count(cx, |budget| {
+        let root = aryavarth_jsonpath::parse_within(&view.text, budget)?;
+        let matches = view.path.select_within(&root, budget)?;
+        if !path.is_old() {
+            reply.array(matches.len());
+            for value in matches {
+                show(value, view.omitted, reply, budget)?.unwrap_or_else(|| reply.null());
+            }
+            return Ok(());
+        }
+        let lack = match matches.first() {
+            Some(value) if show(value, view.omitted, reply, budget)?.is_some() => return Ok(()),
+            Some(value) => Lack::Type(value),
+            None => Lack::Match,
+        };
+        Ok(otherwise(lack, &path, reply)?)
+    })
+}
+
+fn null(reply: &mut Reply<'_>) -> CommandResult {
+    reply.null();
+    Ok(())
+}
+
+fn type_name(value: &Value) -> &'static str {
+    match value {
+        Value::Null => "null",
+        Value::Bool(_) => "boolean",
+        Value::Number(number) if number.is_f64() => "number",
+        Value::Number(_) => "integer",
+        Value::String(_) => "string",
+        Value::Array(_) => "array",
+        Value::Object(_) => "object",
+    }
+}
+
+/// `JSON.TYPE key [path]`
+pub(super) fn type_of(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    at_most(cx, args, 3)?;
+    if reply.protocol() == Protocol::Three {
+        reply.array(1);
+    }
+    let show = |value: &Value, _, reply: &mut Reply<'_>, _: &mut Budget<'_>| {
+        reply.bulk(type_name(value).as_bytes());
+        Ok(Some(()))
+    };
+    inspect(cx, args.from(1), Needs::End, reply, show, |_, _, reply| null(reply))
+}
+
+/// `JSON.STRLEN key [path]`
+pub(super) fn strlen(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    at_most(cx, args, 3)?;
+    inspect(
+        cx,
+        args.from(1),
+        Needs::End,
+        reply,
+        |value, omitted, reply, _| Ok(value.as_str().map(|it| reply.count(omitted + it.len()))),
+        |lack, path, reply| match lack {
+            Lack::Key if path.is_old() => null(reply),
+            Lack::Key => Err(NO_KEY),
+            Lack::Match => Err(missing(path)),
+            Lack::Type(found) => Err(unexpected("string", type_name(found))),
+        },
+    )
+}
+
+/// `JSON.ARRLEN key [path]`
+pub(super) fn arrlen(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    at_most(cx, args, 3)?;
+    inspect(
+        cx,
+        args.from(1),
+        Needs::End,
+        reply,
+        |value, omitted, reply, _| Ok(value.as_array().map(|it| reply.count(omitted + it.len()))),
+        |lack, path, reply| match lack {
+            Lack::Key if path.is_old() => null(reply),
+            Lack::Key => Err(NO_KEY),
+            Lack::Match => Err(missing(path.as_str())),
+            Lack::Type(_) => Err(missing_or(path.as_str(), "not an array")),
+        },
+    )
+}
+
+/// `JSON.OBJLEN key [path]`
+pub(super) fn objlen(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    at_most(cx, args, 3)?;
+    inspect(
+        cx,
+        args.from(1),
+        Needs::End,
+        reply,
+        |value, omitted, reply, _| Ok(value.as_object().map(|it| reply.count(omitted + it.len()))),
+        |lack, path, reply| match lack {
+            Lack::Key if !path.is_old() => Err(missing_or(path, "not an object")),
+            Lack::Key | Lack::Match => null(reply),
+            Lack::Type(found) => Err(unexpected("object", type_name(found))),
+        },
+    )
+}
+
+/// `JSON.OBJKEYS key [path]`
+pub(super) fn objkeys(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    at_most(cx, args, 3)?;
+    let show = |value: &Value, _, reply: &mut Reply<'_>, budget: &mut Budget<'_>| {
+        let Value::Object(members) = value else { return Ok(None) };
+        reply.array(members.len());
+        members.keys().try_for_each(|name| show_text(name, reply, budget)).map(Some)
+    };
+    inspect(cx, args.from(1), Needs::Names, reply, show, |lack, path, reply| match lack {
+        Lack::Key if !path.is_old() => Err(NO_KEY),
+        Lack::Key | Lack::Match => null(reply),
+        Lack::Type(_) => Err(missing_or(path, "not an object")),
+    })
+}
+
+/// `JSON.ARRINDEX key path value [start [stop]]`
+pub(super) fn arrindex(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    at_most(cx, args, 6)?;
+    let wanted = Steps::new().count(cx, |budget| operand(&args[3], budget))?;
+    let range = (args.get(4).map_or(Ok(0), integer)?, args.get(5).map_or(Ok(0), integer)?);
+    let show = |value: &Value, _, reply: &mut Reply<'_>, budget: &mut Budget<'_>| {
+        let Value::Array(elements) = value else { return Ok(None) };
+        reply.integer(array::find(elements, &wanted, range, budget)?.map_or(-1, |at| at as i64));
+        Ok(Some(()))
+    };
+    inspect(cx, args.from(1), Needs::All, reply, show, |lack, path, _| {
+        Err(match lack {
+            Lack::Key => missing(path.as_str()),
+            Lack::Match => missing(path),
+            Lack::Type(found) => unexpected("array", type_name(found)),
+        })
+    })
+}
+
+/// `JSON.DEBUG MEMORY key [path]`: the length of the stored text.
+pub(super) fn memory(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    at_most(cx, args, 4)?;
+    let show = |value: &Value, _, reply: &mut Reply<'_>, budget: &mut Budget<'_>| {
+        reply.count(aryavarth_jsonpath::print(value, budget)?.len());
+        Ok(Some(()))
+    };
+    inspect(cx, args.from(2), Needs::All, reply, show, |lack, path, reply| {
+        match lack {
+            Lack::Key if path.is_old() => reply.integer(0),
+            Lack::Key => reply.array(0),
+            Lack::Match | Lack::Type(_) => return Err(missing(path)),
+        }
+        Ok(())
+    })
+}
+
+/// `JSON.RESP key [path]`
+pub(super) fn resp(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    at_most(cx, args, 3)?;
+    inspect(
+        cx,
+        args.from(1),
+        Needs::All,
+        reply,
+        |value, _, reply, budget| show_value(value, reply, budget).map(Some),
+        |lack, path, reply| {
+            if matches!(lack, Lack::Key) { null(reply) } else { Err(missing(path)) }
+        },
+    )
+}
+
+fn show_value(
+    value: &Value,
+    reply: &mut Reply<'_>,
+    budget: &mut Budget<'_>,
+) -> Result<(), JsonError> {
+    budget.spend(1)?;
+    match value {
+        Value::Null => reply.null(),
+        Value::Bool(is_set) => reply.simple(if *is_set { "true" } else { "false" }),
+        Value::Number(_) => show_number(value, reply),
+        Value::String(text) => show_text(text, reply, budget)?,
+        Value::Array(elements) => {
+            reply.array(1 + elements.len());
+            reply.simple("[");
+            elements.iter().try_for_each(|element| show_value(element, reply, budget))?;
+        }
+        Value::Object(members) => {
+            reply.array(1 + 2 * members.len());
+            reply.simple("{");
+            for (name, member) in members {
+                show_text(name, reply, budget)?;
+                show_value(member, reply, budget)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn show_text(text: &str, reply: &mut Reply<'_>, budget: &mut Budget<'_>) -> Result<(), JsonError> {
+    budget.read(text.len()).map(|()| reply.bulk(text.as_bytes()))
+}
+
+pub(super) fn show_number(number: &Value, reply: &mut Reply<'_>) {
+    match number.as_i64() {
+        Some(integer) => reply.integer(integer),
+        None => reply.double(number.as_f64().unwrap_or_default()),
+    }
+}

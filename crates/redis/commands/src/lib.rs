@@ -1,0 +1,91 @@
+//! The commands of the data types, in a folder for each group of Redis' documentation.
+//!
+//! A command gets a [`Context`](aryavarth_keyspace::Context), its arguments and the reply. It writes the reply, or
+//! returns an error. This crate depends on neither the server nor the write path, so a command cannot name a
+//! socket, a session or a write queue.
+//!
+//! To add a command, add an entry to the `COMMANDS` of its file, and a function below. A new file needs a row
+//! in [`FAMILIES`].
+
+#![allow(missing_docs, reason = "only the server uses this crate")]
+
+mod bitmap;
+mod bloom;
+pub mod counts;
+pub mod database;
+pub mod definition;
+mod element_scan;
+mod generic;
+mod geo;
+mod hash;
+pub mod help;
+mod hyperloglog;
+mod json;
+pub mod keywords;
+mod list;
+mod random_elements;
+mod set;
+mod sorted_set;
+mod stream;
+mod string;
+#[cfg(test)]
+mod tests;
+
+use aryavarth_keyspace::handles::context::Handler;
+
+use self::definition::{Family, family};
+use self::generic::{dump, expiry, keyspace, object, random_key, rename, scan, sort};
+use self::list::{items, lpos, moves};
+use self::string::{bounded, compare, counters, lcs, substrings, whole};
+
+/// Lists of commands, such as those of `COMMAND` and `ACL CAT`, are in this order.
+pub const FAMILIES: &[Family<Handler>] = &[
+    family("string", "string", whole::COMMANDS),
+    family("string", "string", substrings::COMMANDS),
+    family("string", "string", counters::COMMANDS),
+    family("string", "string", bounded::COMMANDS),
+    family("string", "string", lcs::COMMANDS),
+    family("string", "string", compare::COMMANDS),
+    family("bitmap", "bitmap", bitmap::COMMANDS),
+    family("list", "list", items::COMMANDS),
+    family("list", "list", lpos::COMMANDS),
+    family("list", "list", moves::COMMANDS),
+    family("stream", "stream", stream::entries::COMMANDS),
+    family("stream", "stream", stream::deletion::COMMANDS),
+    family("stream", "stream", stream::read::COMMANDS),
+    family("stream", "stream", stream::groups::COMMANDS),
+    family("stream", "stream", stream::pending::COMMANDS),
+    family("stream", "stream", stream::claims::COMMANDS),
+    family("stream", "stream", stream::release::COMMANDS),
+    family("stream", "stream", stream::producers::COMMANDS),
+    family("stream", "stream", stream::info::COMMANDS),
+    family("hash", "hash", hash::read::COMMANDS),
+    family("hash", "hash", hash::write::COMMANDS),
+    family("hash", "hash", hash::expiry::COMMANDS),
+    family("hash", "hash", hash::lifetime::COMMANDS),
+    family("hash", "hash", hash::import::COMMANDS),
+    family("set", "set", set::members::COMMANDS),
+    family("set", "set", set::random::COMMANDS),
+    family("set", "set", set::algebra::COMMANDS),
+    family("sorted-set", "sortedset", sorted_set::members::COMMANDS),
+    family("sorted-set", "sortedset", sorted_set::ranges::COMMANDS),
+    family("sorted-set", "sortedset", sorted_set::bounds::COMMANDS),
+    family("sorted-set", "sortedset", sorted_set::algebra::COMMANDS),
+    family("sorted-set", "sortedset", sorted_set::pops::COMMANDS),
+    family("sorted-set", "sortedset", sorted_set::moves::COMMANDS),
+    family("sorted-set", "sortedset", sorted_set::browse::COMMANDS),
+    family("geo", "geo", geo::points::COMMANDS),
+    family("geo", "geo", geo::radius::COMMANDS),
+    family("geo", "geo", geo::search::COMMANDS),
+    family("hyperloglog", "hyperloglog", hyperloglog::COMMANDS),
+    family("bf", "bloom", bloom::COMMANDS),
+    family("json", "json", json::COMMANDS),
+    family("generic", "keyspace", keyspace::COMMANDS),
+    family("generic", "keyspace", expiry::COMMANDS),
+    family("generic", "keyspace", rename::COMMANDS),
+    family("generic", "keyspace", scan::COMMANDS),
+    family("generic", "keyspace", random_key::COMMANDS),
+    family("generic", "keyspace", object::COMMANDS),
+    family("generic", "keyspace", dump::COMMANDS),
+    family("generic", "set sortedset list dangerous", sort::COMMANDS),
+];

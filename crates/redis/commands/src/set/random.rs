@@ -1,0 +1,85 @@
+//! `SPOP` and `SRANDMEMBER`.
+use aryavarth_acl::spec::arg;
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_keyspace::handles::Needed;
+use aryavarth_keyspace::random::generator;
+use aryavarth_resp::{Args, Reply};
+use aryavarth_types::picks;
+use aryavarth_types::set::Member;
+
+use crate::counts::parse_optional_pop_count;
+use crate::definition::Command;
+use crate::random_elements::Wanted;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("spop", spop)
+        .only_removes()
+        .arity(-2)
+        .flags("write fast")
+        .key(1, "RW access delete")
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Takes members out of a set at random",
+            "1.0.0",
+            "O(log N) per drawn member, with N stored elements",
+        )
+        .arguments(&[arg::KEY, arg::integer("count").optional().since("3.2.0")]),
+    Command::new("srandmember", srandmember)
+        .arity(-2)
+        .flags("readonly")
+        .key(1, "RO access")
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Draws members of a set at random, and leaves them there",
+            "1.0.0",
+            "O(log N) per drawn member, with N stored elements",
+        )
+        .arguments(&[arg::KEY, arg::integer("count").optional().since("2.6.0")]),
+];
+
+/// `SPOP key [count]`
+fn spop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let count = parse_optional_pop_count(args)?;
+    let members = cx.set(&args[1]).pop(count.unwrap_or(1))?;
+    if count.is_some() {
+        reply.set(members.len());
+    } else if members.is_empty() {
+        reply.null();
+    }
+    members.iter().for_each(|member| reply.bulk(member));
+    Ok(())
+}
+
+/// `SRANDMEMBER key [count]`
+fn srandmember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let pick = |count, length| picks::distinct(count, length, &mut generator());
+    let wanted = match args.get(2) {
+        None => {
+            return cx.set(&args[1]).view(Needed::Random(1), reply, |members, reply| {
+                let picked = pick(1, members.len());
+                let member = picks::at(&picked, members).next();
+                reply.bulk_or_null(member.as_ref().map(Member::as_bytes));
+            });
+        }
+        Some(_) if args.len() > 3 => return Err(CommandError::Syntax),
+        Some(count) => Wanted::parse(count)?,
+    };
+    match wanted {
+        Wanted::Distinct(count) => {
+            cx.set(&args[1]).view(Needed::Random(count), reply, |members, reply| {
+                let picked = pick(count, members.len());
+                reply.array(picked.len());
+                picks::at(&picked, members).for_each(|member| reply.bulk(member.as_bytes()));
+            })
+        }
+        Wanted::Repeated(count) => {
+            let (set, draws) = cx.set(&args[1]).draw(count)?;
+            let members: Vec<Member<'_>> = set.iter().collect();
+            reply.array(draws.count);
+            draws.show(cx, members.len(), reply, |position, reply| {
+                reply.bulk(members[position].as_bytes());
+            })
+        }
+    }
+}

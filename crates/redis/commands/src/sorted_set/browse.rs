@@ -1,0 +1,111 @@
+//! `ZRANDMEMBER` and `ZSCAN`.
+use aryavarth_acl::spec::arg;
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_keyspace::handles::Needed;
+use aryavarth_keyspace::handles::draws::OUT_OF_RANGE;
+use aryavarth_keyspace::random::generator;
+use aryavarth_resp::double::write_f64;
+use aryavarth_resp::{Args, Reply};
+use aryavarth_types::picks;
+
+use super::{Scores, WITHSCORES, show};
+use crate::definition::Command;
+use crate::element_scan::{ElementScan, Scanned, show_page};
+use crate::random_elements::Wanted;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("zrandmember", zrandmember)
+        .arity(-2)
+        .flags("readonly")
+        .key(1, "RO access")
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Draws members of a sorted set at random",
+            "6.2.0",
+            "O(log N) per drawn member, with N stored elements",
+        )
+        .arguments(&[
+            arg::KEY,
+            arg::block("options", &[arg::integer("count"), WITHSCORES]).optional(),
+        ]),
+    Command::new("zscan", zscan)
+        .arity(-3)
+        .flags("readonly")
+        .key(1, "RO access")
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Reads the next page of a sorted set, from a cursor",
+            "2.8.0",
+            "O(log N + M) for a page of M, with N stored elements",
+        )
+        .arguments(&[
+            arg::KEY,
+            arg::integer("cursor"),
+            arg::MATCH,
+            arg::COUNT,
+            arg::token("noscores", "NOSCORES").optional(),
+        ]),
+];
+
+/// `ZRANDMEMBER key [count [WITHSCORES]]`
+fn zrandmember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let wanted = args.get(2).map(Wanted::parse).transpose()?;
+    let scores = match args.len() {
+        ..4 => Scores::Hidden,
+        4 if args.is(3, "WITHSCORES") => Scores::Shown,
+        _ => return Err(CommandError::Syntax),
+    };
+    if scores == Scores::Shown && wanted.is_some_and(|wanted| wanted.count() > usize::MAX / 4) {
+        return Err(OUT_OF_RANGE);
+    }
+    let count = match wanted {
+        None => 1,
+        Some(Wanted::Distinct(count)) => count,
+        Some(Wanted::Repeated(count)) => return repeat(cx, &args[1], count, scores, reply),
+    };
+    let set = cx.sorted_set(&args[1]).view(Needed::Random(count))?;
+    let picked = picks::distinct(count, set.len(), &mut generator());
+    let entries: Vec<(&[u8], f64)> = picks::at(&picked, set.iter()).collect();
+    match (wanted, entries.first()) {
+        (Some(_), _) => show(entries.into_iter(), scores, reply),
+        (None, Some((member, _))) => reply.bulk(member),
+        (None, None) => reply.null(),
+    }
+    Ok(())
+}
+
+/// Replies with members that may repeat.
+fn repeat(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    count: usize,
+    scores: Scores,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let (set, draws) = cx.sorted_set(key).draw(count)?;
+    scores.header(draws.count, reply);
+    draws.show(cx, set.len(), reply, |place, reply| {
+        set.slice(place..place + 1).for_each(|entry| scores.show(entry, reply));
+    })
+}
+
+/// `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`
+fn zscan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let scan = ElementScan::parse(cx, args, Scanned::SortedSet)?;
+    let page = cx.sorted_set(&args[1]).page(scan.request(), |entries, extent| {
+        let mut page = scan.page(entries.clone().map(|(member, _)| member), extent, reply)?;
+        let mut text = Vec::new();
+        for (member, score) in entries {
+            if page.has(member) {
+                text.clear();
+                write_f64(&mut text, score);
+                page.add(member);
+                page.add_value(&text);
+            }
+        }
+        Ok::<_, CommandError>(page)
+    })?;
+    show_page(page.transpose()?, reply);
+    Ok(())
+}

@@ -1,0 +1,122 @@
+//! Sorted sets: keys with members that have scores.
+//!
+//! ```text
+//!  members   adds, removes and looks up members
+//!  ranges    ZRANGE, its older forms, and ZRANGESTORE
+//!  bounds    counts and removes members between two bounds
+//!  algebra   unions, intersections and differences of several sets
+//!  pops      removes the first or the last members; may wait for them
+//!  moves     moves members to another set; may wait for them
+//!  browse    ZRANDMEMBER, ZSCAN
+//! ```
+
+pub(super) mod algebra;
+pub(super) mod bounds;
+pub(super) mod browse;
+pub(super) mod members;
+pub(super) mod moves;
+pub(super) mod pops;
+pub(super) mod ranges;
+
+use aryavarth_acl::spec::arg::{self, Argument};
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_keyspace::handles::sorted_set::{End, Span};
+use aryavarth_resp::{Args, Protocol, Reply};
+use aryavarth_types::sorted_set::interval::Interval;
+use aryavarth_types::sorted_set::{Presence, SortedSet};
+
+pub(crate) use self::members::{Answer, put};
+use crate::keywords::one_of;
+
+const WITHSCORES: Argument = arg::token("withscores", "WITHSCORES").optional();
+const MIN_OR_MAX: Argument =
+    arg::one_of("where", &[arg::token("min", "MIN"), arg::token("max", "MAX")]);
+
+/// Whether a reply has the scores of its members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Scores {
+    Hidden,
+    Shown,
+}
+
+impl Scores {
+    /// Begins a reply with `count` members.
+    fn header(self, count: usize, reply: &mut Reply<'_>) {
+        let is_flat = self == Scores::Shown && reply.protocol() == Protocol::Two;
+        reply.array(if is_flat { 2 * count } else { count });
+    }
+
+    /// Adds a member to a reply. RESP3 has a pair for each member with its score.
+    fn show(self, (member, score): (&[u8], f64), reply: &mut Reply<'_>) {
+        if self == Scores::Shown && reply.protocol() == Protocol::Three {
+            reply.array(2);
+        }
+        reply.bulk(member);
+        if self == Scores::Shown {
+            reply.double(score);
+        }
+    }
+}
+
+/// Replaces the value of `key` by a set, and replies with its length.
+pub(crate) fn replace(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    set: &SortedSet,
+    event: &'static str,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    cx.sorted_set(key).replace(set, event)?;
+    reply.count(set.len());
+    Ok(())
+}
+
+/// Replies with members.
+fn show<'m>(
+    entries: impl ExactSizeIterator<Item = (&'m [u8], f64)>,
+    scores: Scores,
+    reply: &mut Reply<'_>,
+) {
+    scores.header(entries.len(), reply);
+    entries.for_each(|entry| scores.show(entry, reply));
+}
+
+/// Replies with a pair for each member, also in RESP2.
+fn show_pairs(entries: &[(Vec<u8>, f64)], reply: &mut Reply<'_>) {
+    reply.array(entries.len());
+    for (member, score) in entries {
+        reply.array(2);
+        reply.bulk(member);
+        reply.double(*score);
+    }
+}
+
+/// Parses a range of scores.
+fn scores_between(min: &[u8], max: &[u8]) -> Result<Span<'static>, CommandError> {
+    let interval = Interval::of_scores(min, max);
+    interval.map(Span::Scores).ok_or(CommandError::text("ERR min or max is not a float"))
+}
+
+/// Parses a range of members.
+fn members_between<'a>(min: &'a [u8], max: &'a [u8]) -> Result<Span<'a>, CommandError> {
+    let error = CommandError::text("ERR min or max not valid string range item");
+    Interval::of_members(min, max).map(Span::Members).ok_or(error)
+}
+
+/// Parses `MIN` or `MAX`, the argument with this number.
+fn parse_end(args: Args<'_>, number: usize) -> Result<End, CommandError> {
+    one_of(args, number, &[("MIN", End::Min), ("MAX", End::Max)])
+}
+
+/// The condition that the options `NX` and `XX` state.
+fn presence(nx: bool, xx: bool) -> Result<Presence, CommandError> {
+    match (nx, xx) {
+        (false, false) => Ok(Presence::Any),
+        (true, false) => Ok(Presence::Absent),
+        (false, true) => Ok(Presence::Present),
+        (true, true) => {
+            Err(CommandError::text("ERR XX and NX options at the same time are not compatible"))
+        }
+    }
+}

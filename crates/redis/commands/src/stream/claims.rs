@@ -1,0 +1,173 @@
+//! `XCLAIM` and `XAUTOCLAIM`: pending entries get another consumer.
+
+use aryavarth_acl::spec::arg;
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult, clipped};
+use aryavarth_keyspace::handles::stream::Claim;
+use aryavarth_resp::{Args, CountedItems, Reply};
+use aryavarth_types::integer;
+use aryavarth_types::stream::{Entry, StreamId};
+use aryavarth_types::time_to_live::Now;
+
+use super::{release, write_entry, write_id};
+use crate::definition::Command;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("xautoclaim", xautoclaim)
+        .arity(-6)
+        .flags("write fast")
+        .key(1, "RW delete")
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Finds idle pending entries of a group, and gives them to a consumer",
+            "6.2.0",
+            "O(log N) per examined entry, with N stored elements",
+        )
+        .arguments(&[
+            arg::KEY,
+            arg::string("group"),
+            arg::string("consumer"),
+            arg::string("min-idle-time"),
+            arg::string("start"),
+            arg::COUNT,
+            arg::token("justid", "JUSTID").optional(),
+        ]),
+    Command::new("xclaim", xclaim)
+        .arity(-6)
+        .flags("write fast")
+        .key(1, "RW update")
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Gives the named pending entries to a consumer, if they are idle long enough",
+            "5.0.0",
+            "O(log N) per id, with N stored elements",
+        )
+        .arguments(&[
+            arg::KEY,
+            arg::string("group"),
+            arg::string("consumer"),
+            arg::string("min-idle-time"),
+            arg::string("id").multiple(),
+            arg::integer("ms").token("IDLE").optional(),
+            arg::unix_time("unix-time-milliseconds").token("TIME").optional(),
+            arg::integer("count").token("RETRYCOUNT").optional(),
+            arg::token("force", "FORCE").optional(),
+            arg::token("justid", "JUSTID").optional(),
+            arg::string("id").token("LASTID").optional(),
+        ]),
+];
+
+fn write_claimed(reply: &mut Reply<'_>, entry: &Entry<'_>, claim: &Claim) {
+    if claim.is_delivery { write_entry(reply, entry) } else { write_id(reply, entry.id) }
+}
+
+/// `XCLAIM key group consumer min-idle-time id … [IDLE milliseconds] [TIME milliseconds]
+/// [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]`
+fn xclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    if let Some(release) = release::of_claim(args) {
+        let ids = cx.stream(&args[1]).group(&args[2]).release(|| Ok(release))?;
+        reply.array(ids.len());
+        ids.into_iter().for_each(|id| write_id(reply, id));
+        return Ok(());
+    }
+    let ids: Vec<_> = args.iter().skip(5).map_while(|text| StreamId::parse(text, 0).ok()).collect();
+    let (now, mut claimed) = (cx.beginning(), CountedItems::new(reply));
+    // Only a rewritten append-only file has these options in this order. It lists all pending ids.
+    let is_rewritten = args.len() == 12 && args.is(10, "JUSTID") && args.is(11, "FORCE");
+    let keeps_deleted = is_rewritten && cx.caller.sender.is_trusted();
+    let claim = || {
+        let claim = parse_claim(&args[4], args.from(5 + ids.len()), now)?;
+        Ok(Claim { keeps_deleted, ..claim })
+    };
+    cx.stream(&args[1]).group(&args[2]).claim(&args[3], &ids, claim, |entry, claim| {
+        write_claimed(&mut claimed.add(), entry, claim);
+    })?;
+    claimed.write_array(reply);
+    Ok(())
+}
+
+/// Parses the arguments of `XCLAIM` that precede and follow its ids.
+fn parse_claim(min_idle: &[u8], options: Args<'_>, now: Now) -> Result<Claim, CommandError> {
+    let min_idle = parse_i64(min_idle, "ERR Invalid min-idle-time argument for XCLAIM")?;
+    let (mut claim, mut delivered_at) = (Claim::new(min_idle, now.time), now.time);
+    let mut at = 0;
+    while let Some(option) = options.get(at) {
+        match (option.to_ascii_uppercase().as_slice(), options.get(at + 1)) {
+            (b"FORCE", _) => claim.is_forced = true,
+            (b"JUSTID", _) => claim.is_delivery = false,
+            (b"IDLE", Some(idle)) => {
+                let idle = parse_i64(idle, "ERR Invalid IDLE option argument for XCLAIM")?;
+                delivered_at = now.time.saturating_sub(idle);
+                at += 1;
+            }
+            (b"TIME", Some(time)) => {
+                let time = parse_i64(time, "ERR Invalid TIME option argument for XCLAIM")?;
+                delivered_at = time.saturating_add(now.deviation);
+                at += 1;
+            }
+            (b"RETRYCOUNT", Some(count)) => {
+                let count = parse_i64(count, "ERR Invalid RETRYCOUNT option argument for XCLAIM")?;
+                claim.deliveries = Some(count).filter(|count| *count >= 0);
+                at += 1;
+            }
+            (b"LASTID", Some(id)) => {
+                claim.last_id = StreamId::parse(id, 0).map_err(CommandError::because)?;
+                at += 1;
+            }
+            _ => {
+                let option = clipped(option);
+                let text = format!("ERR Unrecognized XCLAIM option '{option}'");
+                return Err(CommandError::new(text));
+            }
+        }
+        at += 1;
+    }
+    // The clock of the client may be wrong.
+    let is_possible = (0..=now.time).contains(&delivered_at);
+    claim.delivered_at = if is_possible { delivered_at } else { now.time };
+    Ok(claim)
+}
+
+fn parse_i64(text: &[u8], error: &'static str) -> Result<i64, CommandError> {
+    integer::parse_i64(text).ok_or(CommandError::text(error))
+}
+
+const DEFAULT_COUNT: usize = 100;
+const INVALID_COUNT: CommandError = CommandError::text("ERR COUNT must be > 0");
+
+/// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`: replies with the id
+/// to go on from, the claimed entries, and the ids of those that were deleted.
+fn xautoclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let now = cx.beginning().time;
+    let min_idle = parse_i64(&args[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
+    let start = StreamId::parse_start(&args[5]).map_err(CommandError::because)?;
+    let mut claim = Claim::new(min_idle, now);
+    let (mut count, mut at) = (DEFAULT_COUNT, 6);
+    while at < args.len() {
+        match args.get(at + 1) {
+            Some(value) if args.is(at, "COUNT") => {
+                count = parse_count(value)?;
+                at += 1;
+            }
+            _ if args.is(at, "JUSTID") => claim.is_delivery = false,
+            _ => return Err(CommandError::Syntax),
+        }
+        at += 1;
+    }
+    let (mut stream, mut claimed) = (cx.stream(&args[1]), CountedItems::new(reply));
+    let take = |entry: &Entry<'_>, claim: &Claim| write_claimed(&mut claimed.add(), entry, claim);
+    let (next, deleted) =
+        stream.group(&args[2]).claim_from(&args[3], (start, count), &claim, take)?;
+    reply.array(3);
+    write_id(reply, next);
+    claimed.write_array(reply);
+    reply.array(deleted.len());
+    deleted.into_iter().for_each(|id| write_id(reply, id));
+    Ok(())
+}
+
+fn parse_count(text: &[u8]) -> Result<usize, CommandError> {
+    // The limit is that of Redis.
+    let count = integer::parse_i64(text).filter(|count| (1..=i64::MAX / 16).contains(count));
+    count.and_then(|count| usize::try_from(count).ok()).ok_or(INVALID_COUNT)
+}

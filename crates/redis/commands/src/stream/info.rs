@@ -1,0 +1,250 @@
+//! `XINFO`: a stream, its groups and their consumers.
+
+use aryavarth_acl::spec::arg;
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
+use aryavarth_keyspace::handles::stream::{EntryRange, Needed, decode_groups, no_such_group};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_types::stream::{Extent, Group, Groups, Stream, StreamId};
+use aryavarth_types::time_to_live::Now;
+
+use super::{time_of_day, write_entries, write_entry, write_id};
+use crate::definition::Command;
+use crate::help;
+
+pub(crate) const COMMANDS: &[Command] = &[Command::container("xinfo", SUBCOMMANDS).docs(
+    "Describes a stream, its groups and their consumers",
+    "5.0.0",
+    "See each subcommand",
+)];
+
+const SUBCOMMANDS: &[Command] = &[
+    Command::new("xinfo|consumers", consumers)
+        .arity(4)
+        .flags("readonly")
+        .key(2, "RO access")
+        .tips(&["nondeterministic_output"])
+        .docs(
+            "Describes each consumer of a group: pending entries and idle time",
+            "5.0.0",
+            "O(log N + M) for M consumers, with N stored elements",
+        )
+        .arguments(&[arg::KEY, arg::string("groupname")]),
+    Command::new("xinfo|groups", groups)
+        .arity(3)
+        .flags("readonly")
+        .key(2, "RO access")
+        .docs(
+            "Describes each group of a stream: position, lag and pending entries",
+            "5.0.0",
+            "O(log N) per group, with N stored elements",
+        )
+        .arguments(&[arg::KEY]),
+    Command::new("xinfo|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .arity(2)
+        .flags("loading stale")
+        .docs("Lists the subcommands of XINFO", "5.0.0", "O(1)"),
+    Command::new("xinfo|stream", stream)
+        .arity(-3)
+        .flags("readonly")
+        .key(2, "RO access")
+        .docs(
+            "Describes a stream; FULL includes its entries, groups and consumers",
+            "5.0.0",
+            "O(log N + M) for M entries, groups and consumers, with N stored elements",
+        )
+        .arguments(&[arg::KEY, arg::block("full", &[arg::COUNT]).token("FULL").optional()]),
+];
+
+/// `XINFO CONSUMERS key group`
+fn consumers(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let now = cx.beginning().time;
+    let (_, mut groups) = open(cx, &args[2], &[Needed::Consumers(&args[3])])?;
+    let group = groups.remove(&args[3]).ok_or_else(|| no_such_group(&args[2], &args[3]))?;
+    reply.array(group.consumer_count());
+    let consumers = group.consumers.iter().zip(group.pending_counts());
+    for (consumer, pending) in consumers.filter(|(it, _)| !it.is_holder()) {
+        reply.map(4);
+        reply.field("name").bulk(&consumer.name);
+        reply.field("pending").count(pending);
+        reply.field("idle").integer(now.saturating_sub(consumer.seen_at).max(0));
+        reply
+            .field("inactive")
+            .integer(consumer.active_at.map_or(-1, |active_at| now.saturating_sub(active_at)));
+    }
+    Ok(())
+}
+
+/// `XINFO GROUPS key`
+fn groups(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let (extent, groups) = open(cx, &args[2], &[Needed::FirstEntry, Needed::GroupTotals])?;
+    reply.array(groups.len());
+    for (name, group) in &groups {
+        reply.map(6);
+        reply.field("name").bulk(name);
+        reply.field("consumers").count(group.consumer_count());
+        reply.field("pending").count(group.pending_count());
+        write_progress(&extent, group, reply);
+    }
+    Ok(())
+}
+
+fn open(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    needed: &[Needed<'_>],
+) -> Result<(Extent, Groups), CommandError> {
+    let found =
+        cx.stream(key).view(needed, |stream| (Extent::of(stream), decode_groups(stream)))?;
+    let (extent, groups) = found.ok_or(CommandError::NoSuchKey)?;
+    Ok((extent, groups?))
+}
+
+/// Three fields of a group: its last id, the number of entries read, and of those not yet read.
+fn write_progress(extent: &Extent, group: &Group, reply: &mut Reply<'_>) {
+    write_id(reply.field("last-delivered-id"), group.last_id);
+    reply.field("entries-read").integer_or_null(group.entries_read.map(|read| read as i64));
+    reply.field("lag").integer_or_null(extent.lag(group));
+}
+
+/// How many entries `XINFO STREAM FULL` shows by default.
+const DEFAULT_COUNT: usize = 10;
+
+/// `XINFO STREAM key [FULL [COUNT count]]`
+fn stream(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let (now, start) = (cx.beginning(), reply.buffer().len());
+    let time = time_of_day(cx);
+    let totals = Needed::MessageTotals(time);
+    // An error of the key precedes one of the options.
+    let needed: &[Needed<'_>] = match parse_full(args) {
+        Ok(None) => &[Needed::FirstEntry, Needed::Groups, Needed::LastEntry, totals],
+        Ok(Some(count)) => {
+            let entries = EntryRange::starting_at(StreamId::MIN, count);
+            &[Needed::LastEntry, Needed::Range(entries), Needed::FirstPending(count), totals]
+        }
+        Err(_) => &[],
+    };
+    let found = cx.stream(&args[2]).view(needed, |stream| -> CommandResult {
+        reply.buffer().truncate(start);
+        match parse_full(args)? {
+            None => {
+                write_summary(reply, stream, 10, time);
+                write_ends(reply, stream, decode_groups(stream)?.len());
+            }
+            Some(count) => {
+                write_summary(reply, stream, 9, time);
+                write_all(reply, stream, &decode_groups(stream)?, (count, now));
+            }
+        }
+        Ok(())
+    });
+    found?.ok_or(CommandError::NoSuchKey)?
+}
+
+/// The maximum number of entries to show, or `None` without `FULL`.
+fn parse_full(args: Args<'_>) -> Result<Option<usize>, CommandError> {
+    match (args.len(), args.is(3, "FULL"), args.is(4, "COUNT")) {
+        (3, ..) => Ok(None),
+        (4, true, _) => Ok(Some(DEFAULT_COUNT)),
+        (6, true, true) => Ok(Some(match usize::try_from(parse_integer(&args[5])?) {
+            Ok(0) => usize::MAX,
+            count => count.unwrap_or(DEFAULT_COUNT),
+        })),
+        _ => Err(CommandError::wrong_subcommand("XINFO", &args[1])),
+    }
+}
+
+/// Begins a map with this number of fields, and writes those that both forms have. Those of idempotent
+/// producers are added only if the stream has used them, as older clients read the reply by position.
+fn write_summary(reply: &mut Reply<'_>, stream: &Stream<'_>, fields: usize, time: u64) {
+    reply.map(fields + stream.producers.as_ref().map_or(0, |_| 6));
+    reply.field("length").count(stream.count());
+    reply.field("radix-tree-keys").count(stream.block_count());
+    reply.field("radix-tree-nodes").count(stream.node_count());
+    write_id(reply.field("last-generated-id"), stream.last_id);
+    write_id(reply.field("max-deleted-entry-id"), stream.max_deleted_id);
+    reply.field("entries-added").integer(stream.entries_added as i64);
+    write_id(
+        reply.field("recorded-first-entry-id"),
+        stream.first().map_or(StreamId::MIN, |entry| entry.id),
+    );
+    if let Some(producers) = &stream.producers {
+        let tracked = producers.tracked(time);
+        reply.field("idmp-duration").integer(producers.retention.seconds as i64);
+        reply.field("idmp-maxsize").integer(producers.retention.max_size as i64);
+        reply.field("pids-tracked").count(tracked.producers);
+        reply.field("iids-tracked").count(tracked.messages);
+        reply.field("iids-added").integer(producers.added as i64);
+        reply.field("iids-duplicates").integer(producers.duplicates as i64);
+    }
+}
+
+fn write_ends(reply: &mut Reply<'_>, stream: &Stream<'_>, groups: usize) {
+    reply.field("groups").count(groups);
+    for (name, entry) in [("first-entry", stream.first()), ("last-entry", stream.last())] {
+        reply.bulk(name.as_bytes());
+        match entry {
+            Some(entry) => write_entry(reply, &entry),
+            None => reply.null(),
+        }
+    }
+}
+
+/// Writes at most `count` entries, and at most `count` pending entries of each group and each
+/// consumer.
+fn write_all(
+    reply: &mut Reply<'_>,
+    stream: &Stream<'_>,
+    groups: &Groups,
+    (count, now): (usize, Now),
+) {
+    reply.bulk(b"entries");
+    let entries: Vec<_> = stream.range(StreamId::MIN, StreamId::MAX).take(count).collect();
+    write_entries(reply, &entries);
+    reply.field("groups").array(groups.len());
+    let extent = Extent::of(stream);
+    for (name, group) in groups {
+        let released = group.released_count();
+        reply.map(7 + usize::from(released > 0));
+        reply.field("name").bulk(name);
+        write_progress(&extent, group, reply);
+        reply.field("pel-count").count(group.pending_count());
+        if released > 0 {
+            reply.field("nacked-count").count(released);
+        }
+        reply.field("pending").array(group.pending_count().min(count));
+        for (id, pending) in group.pending.iter().take(count) {
+            reply.array(4);
+            write_id(reply, *id);
+            let owner = group.owner(pending);
+            reply.bulk(owner.unwrap_or_default());
+            reply.integer(owner.map_or(0, |_| pending.delivered_at.saturating_sub(now.deviation)));
+            reply.integer(pending.deliveries);
+        }
+        write_consumers(reply, group, (count, now));
+    }
+}
+
+fn write_consumers(reply: &mut Reply<'_>, group: &Group, (count, now): (usize, Now)) {
+    reply.field("consumers").array(group.consumer_count());
+    let counts = group.pending_counts();
+    let mut loaded = vec![Vec::new(); group.consumers.len()];
+    group.pending.iter().for_each(|(id, pending)| loaded[pending.consumer].push((id, pending)));
+    let consumers = group.consumers.iter().zip(loaded).enumerate();
+    for (place, (consumer, pending)) in consumers.filter(|(_, (it, _))| !it.is_holder()) {
+        reply.map(5);
+        reply.field("name").bulk(&consumer.name);
+        reply.field("seen-time").integer(consumer.seen_at.saturating_sub(now.deviation));
+        reply.bulk(b"active-time");
+        let active_at = consumer.active_at.map(|time| time.saturating_sub(now.deviation));
+        reply.integer(active_at.unwrap_or(-1));
+        reply.field("pel-count").count(counts[place]);
+        reply.field("pending").array(counts[place].min(count));
+        for (id, pending) in pending.into_iter().take(count) {
+            reply.array(3);
+            write_id(reply, *id);
+            reply.integer(pending.delivered_at.saturating_sub(now.deviation));
+            reply.integer(pending.deliveries);
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! The commands on streams.
+//!
+//! ```text
+//!  entries   XADD XDEL XLEN XRANGE XREVRANGE XSETID XTRIM
+//!  deletion  XDELEX XACKDEL
+//!  read      XREAD XREADGROUP
+//!  groups    XGROUP XACK
+//!  pending   XPENDING
+//!  claims    XCLAIM XAUTOCLAIM
+//!  release   XNACK
+//!  producers XCFGSET XIDMPRECORD
+//!  info      XINFO
+//! ```
+//!
+//! They reach a stream through its [handle](aryavarth_keyspace::handles::stream).
+
+pub(crate) mod claims;
+pub(crate) mod deletion;
+pub(crate) mod entries;
+pub(crate) mod groups;
+pub(crate) mod info;
+pub(crate) mod pending;
+pub(crate) mod producers;
+pub(crate) mod read;
+mod read_group;
+mod read_request;
+pub(crate) mod release;
+mod trim_options;
+
+use aryavarth_keyspace::Context;
+use aryavarth_resp::Reply;
+use aryavarth_types::integer;
+use aryavarth_types::listpack::Item;
+use aryavarth_types::stream::{Entry, StreamId};
+
+/// Milliseconds since 1970, for ids.
+fn time_of_day(cx: &Context<'_, '_>) -> u64 {
+    let now = cx.beginning();
+    u64::try_from(now.time.saturating_sub(now.deviation)).unwrap_or(0)
+}
+
+fn write_id(reply: &mut Reply<'_>, id: StreamId) {
+    let [millis, sequence] = [id.millis, id.sequence].map(integer::Text::of_u64);
+    let (millis, sequence) = (millis.as_bytes(), sequence.as_bytes());
+    // Each number has up to 20 digits.
+    let (mut text, end) = ([b'-'; 41], millis.len() + 1 + sequence.len());
+    text[..millis.len()].copy_from_slice(millis);
+    text[millis.len() + 1..end].copy_from_slice(sequence);
+    reply.bulk(&text[..end]);
+}
+
+fn write_entry(reply: &mut Reply<'_>, entry: &Entry<'_>) {
+    reply.array(2);
+    write_content(reply, entry);
+}
+
+/// Writes the id and the fields of an entry.
+fn write_content(reply: &mut Reply<'_>, entry: &Entry<'_>) {
+    write_id(reply, entry.id);
+    reply.array(2 * entry.count);
+    for item in entry.fields() {
+        match item {
+            Item::Integer(number) => reply.bulk(integer::Text::of_i64(number).as_bytes()),
+            Item::Text(text) => reply.bulk(text),
+        }
+    }
+}
+
+fn write_entries(reply: &mut Reply<'_>, entries: &[Entry<'_>]) {
+    reply.array(entries.len());
+    entries.iter().for_each(|entry| write_entry(reply, entry));
+}

@@ -1,0 +1,120 @@
+//! `XPENDING`: the entries of a group that were delivered and not acknowledged.
+
+use aryavarth_acl::spec::arg;
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
+use aryavarth_keyspace::handles::stream::{Needed, PendingRange, decode_groups, no_group};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_types::integer;
+use aryavarth_types::stream::{Group, StreamId};
+
+use super::write_id;
+use crate::definition::Command;
+
+pub(crate) const COMMANDS: &[Command] = &[Command::new("xpending", xpending)
+    .arity(-3)
+    .flags("readonly")
+    .key(1, "RO access")
+    .tips(&["nondeterministic_output"])
+    .docs(
+        "Summarizes or lists the entries that a group has not acknowledged",
+        "5.0.0",
+        "O(N) for N examined pending entries; in the summary, N consumers",
+    )
+    .arguments(&[
+        arg::KEY,
+        arg::string("group"),
+        arg::block(
+            "filters",
+            &[
+                arg::integer("min-idle-time").token("IDLE").optional().since("6.2.0"),
+                arg::string("start"),
+                arg::string("end"),
+                arg::integer("count"),
+                arg::string("consumer").optional(),
+            ],
+        )
+        .optional(),
+    ])];
+
+/// `XPENDING key group [[IDLE milliseconds] start end count [consumer]]`
+fn xpending(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let now = cx.beginning().time;
+    let range = parse_range(args, now)?;
+    let needed = match &range {
+        None => Needed::PendingEnds(&args[2]),
+        Some(range) => Needed::PendingRange(&args[2], range),
+    };
+    let groups = cx.stream(&args[1]).view(&[needed], decode_groups)?;
+    let mut groups = groups.transpose()?.unwrap_or_default();
+    let group = groups.remove(&args[2]).ok_or_else(|| no_group(&args[1], &args[2]))?;
+    match range {
+        None => summarize(&group, reply),
+        Some(range) => list(&group, &range, now, reply),
+    }
+    Ok(())
+}
+
+/// Replies with the number of pending entries, the first and the last id, and the number for each
+/// consumer that has some.
+fn summarize(group: &Group, reply: &mut Reply<'_>) {
+    reply.array(4);
+    reply.count(group.pending_count());
+    let ends = group.pending.first_key_value().zip(group.pending.last_key_value());
+    let Some(((first, _), (last, _))) = ends else {
+        reply.null();
+        reply.null();
+        return reply.null_array();
+    };
+    write_id(reply, *first);
+    write_id(reply, *last);
+    let counts = group.pending_counts();
+    let owners =
+        group.consumers.iter().zip(counts).filter(|(it, count)| *count > 0 && !it.is_holder());
+    let owners: Vec<_> = owners.collect();
+    reply.array(owners.len());
+    for (consumer, count) in owners {
+        reply.array(2);
+        reply.bulk(&consumer.name);
+        reply.bulk(integer::Text::of_u64(count as u64).as_bytes());
+    }
+}
+
+fn list(group: &Group, range: &PendingRange<'_>, now: i64, reply: &mut Reply<'_>) {
+    let pending = group.pending.range(range.from..).take_while(|(id, _)| **id <= range.to);
+    let pending = pending.filter(|(_, pending)| {
+        range.contains(&group.consumers[pending.consumer].name, pending.delivered_at)
+    });
+    let pending: Vec<_> = pending.take(range.count).collect();
+    reply.array(pending.len());
+    for (id, pending) in pending {
+        reply.array(4);
+        write_id(reply, *id);
+        let owner = group.owner(pending);
+        reply.bulk(owner.unwrap_or_default());
+        reply.integer(owner.map_or(-1, |_| now.saturating_sub(pending.delivered_at).max(0)));
+        reply.integer(pending.deliveries);
+    }
+}
+
+/// The options of `XPENDING`. `None` if there are none.
+fn parse_range<'a>(args: Args<'a>, now: i64) -> Result<Option<PendingRange<'a>>, CommandError> {
+    match args.len() {
+        3 => return Ok(None),
+        6..=9 => {}
+        _ => return Err(CommandError::Syntax),
+    }
+    let (mut min_idle, mut first) = (0, 3);
+    if args.is(3, "IDLE") {
+        min_idle = parse_integer(&args[4])?;
+        first = 5;
+    }
+    let [Some(from), Some(to), Some(count)] = [0, 1, 2].map(|at| args.get(first + at)) else {
+        return Err(CommandError::Syntax);
+    };
+    let count = usize::try_from(parse_integer(count)?).unwrap_or(0);
+    let from = StreamId::parse_start(from).map_err(CommandError::because)?;
+    let to = StreamId::parse_end(to).map_err(CommandError::because)?;
+    let consumer = args.get(first + 3);
+    Ok(Some(PendingRange { from, to, count, consumer, except: None, min_idle, now }))
+}

@@ -1,0 +1,142 @@
+//! Idempotent producers: `XCFGSET`, `XIDMPRECORD`, and the options `IDMP` and `IDMPAUTO` of `XADD`.
+
+use std::ops::RangeInclusive;
+
+use aryavarth_acl::spec::arg::{self, Argument};
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_types::stream::{Message, Retention, StreamId};
+
+use super::time_of_day;
+use crate::definition::Command;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("xcfgset", xcfgset)
+        .arity(-2)
+        .flags("write fast")
+        .key(1, "RW update")
+        .docs(
+            "Sets how long a stream remembers the messages of idempotent producers",
+            "8.6.0",
+            "O(log N) with N stored elements",
+        )
+        .arguments(&[
+            arg::KEY,
+            arg::integer("idmp-duration").token("IDMP-DURATION").optional(),
+            arg::integer("idmp-maxsize").token("IDMP-MAXSIZE").optional(),
+        ]),
+    Command::new("xidmprecord", xidmprecord)
+        .arity(5)
+        .flags("write denyoom fast")
+        .key(1, "RW update")
+        .docs(
+            "Notes that an entry has come from an idempotent producer; for replicas and files",
+            "8.6.2",
+            "O(log N) with N stored elements",
+        )
+        .arguments(&[arg::KEY, arg::string("pid"), arg::string("iid"), arg::string("stream-id")]),
+];
+
+pub(super) const PRODUCER: Argument = arg::one_of(
+    "idmp",
+    &[
+        arg::string("pid").token("IDMPAUTO"),
+        arg::block("idmp", &[arg::string("pid"), arg::string("iid")]).token("IDMP"),
+    ],
+);
+
+/// `IDMP producer message` or `IDMPAUTO producer`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Producer<'a> {
+    name: &'a [u8],
+    /// `None` if the fields identify the message.
+    message: Option<&'a [u8]>,
+}
+
+impl<'a> Producer<'a> {
+    /// The option at the beginning of `args`, if there is one.
+    pub fn parse(args: Args<'a>) -> Option<Producer<'a>> {
+        let message = match args.is(0, "IDMPAUTO") {
+            true => None,
+            false => Some(args.get(2).filter(|_| args.is(0, "IDMP"))?),
+        };
+        Some(Producer { name: args.get(1)?, message })
+    }
+
+    /// Fails if a name is empty. Returns the number of names.
+    pub fn check(self) -> Result<usize, CommandError> {
+        let (option, what) = match (self.name, self.message) {
+            ([], None) => ("IDMPAUTO", "producer"),
+            ([], Some(_)) => ("IDMP", "producer"),
+            (_, Some([])) => ("IDMP", "idempotent"),
+            (_, message) => return Ok(1 + usize::from(message.is_some())),
+        };
+        Err(CommandError::because(format!("syntax error, {option} requires a non-empty {what} ID")))
+    }
+
+    pub fn message(
+        self,
+        cx: &mut Context<'_, '_>,
+        fields: &[&[u8]],
+    ) -> Result<Message, CommandError> {
+        let Some(name) = self.message else {
+            cx.work().expect_bytes(fields.iter().map(|field| field.len()).sum())?;
+            cx.reserve(self.name.len())?;
+            return Ok(Message::of_content(self.name, fields));
+        };
+        cx.reserve(self.name.len() + name.len())?;
+        Ok(Message { producer: self.name.to_vec(), name: name.to_vec() })
+    }
+}
+
+/// `XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]`
+fn xcfgset(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    cx.stream(&args[1]).set_retention(|old| parse_retention(args.from(2), old))?;
+    reply.ok();
+    Ok(())
+}
+
+fn parse_retention(options: Args<'_>, old: Retention) -> Result<Retention, CommandError> {
+    const SETTINGS: [(&str, RangeInclusive<u64>, &str); 2] = [
+        ("IDMP-DURATION", Retention::SECONDS, "seconds"),
+        ("IDMP-MAXSIZE", Retention::SIZES, "entries"),
+    ];
+    let mut given = [None; 2];
+    for at in (0..options.len()).step_by(2) {
+        let place = SETTINGS.iter().position(|(name, ..)| options.is(at, name));
+        let (place, value) = place.zip(options.get(at + 1)).ok_or(CommandError::Syntax)?;
+        let (name, range, unit) = SETTINGS[place].clone();
+        if given[place].is_some() {
+            return Err(CommandError::because(format!("{name} specified multiple times")));
+        }
+        given[place] = u64::try_from(parse_integer(value)?).ok().filter(|it| range.contains(it));
+        if given[place].is_none() {
+            let (least, most) = range.into_inner();
+            let text = format!("{name} must be between {least} and {most} {unit}");
+            return Err(CommandError::because(text));
+        }
+    }
+    match given {
+        [None, None] => Err(CommandError::text("ERR At least one parameter must be specified")),
+        [seconds, max_size] => Ok(Retention {
+            seconds: seconds.unwrap_or(old.seconds),
+            max_size: max_size.unwrap_or(old.max_size),
+        }),
+    }
+}
+
+/// `XIDMPRECORD key producer message id`
+fn xidmprecord(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let id = StreamId::parse(&args[4], 0).map_err(CommandError::because)?;
+    cx.reserve(args[2].len() + args[3].len())?;
+    let message = || match (&args[2], &args[3]) {
+        ([], _) => Err(CommandError::text("ERR producer ID must be non-empty")),
+        (_, []) => Err(CommandError::text("ERR idempotent ID must be non-empty")),
+        (producer, name) => Ok(Message { producer: producer.to_vec(), name: name.to_vec() }),
+    };
+    let now = time_of_day(cx);
+    cx.stream(&args[1]).record_message(message, id, now)?;
+    reply.ok();
+    Ok(())
+}

@@ -1,0 +1,130 @@
+//! `XREAD` and `XREADGROUP`: the entries after an id, of one or several streams.
+//!
+//! ```text
+//!  XREAD       $  ─▶ the last id at the time of the call, also if the command then waits
+//!  XREADGROUP  >  ─▶ entries that no consumer of the group has: they become pending. With `CLAIM`,
+//!                    before them those that have been pending for too long
+//!              id ─▶ pending entries of the consumer
+//! ```
+
+use aryavarth_acl::spec::arg::{self, Argument};
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_keyspace::handles::stream::EntryRange;
+use aryavarth_keyspace::handles::waiting::Nil;
+use aryavarth_resp::{Args, CountedItems, OwnedRequest, Reply};
+use aryavarth_types::stream::StreamId;
+
+use super::read_group::xreadgroup;
+use super::read_request::{Reader, Request, begin_part, first_key, write_parts};
+use super::write_entries;
+use crate::definition::Command;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("xread", xread)
+        .arity(-4)
+        .flags("readonly blocking")
+        .keys_after(("STREAMS", 1), first_key, 2, "RO access")
+        .docs(
+            "Reads the entries after an id in each stream, and can wait for new ones",
+            "5.0.0",
+            "O(log N + M) for M entries of a stream, with N stored elements",
+        )
+        .arguments(&[arg::COUNT, BLOCK, STREAMS]),
+    Command::new("xreadgroup", xreadgroup)
+        .arity(-7)
+        .flags("write blocking")
+        .keys_after(("STREAMS", 4), first_key, 2, "RO access")
+        .docs(
+            "Delivers entries to a consumer of a group, and can wait for new ones",
+            "5.0.0",
+            "O(log N) per examined entry, with N stored elements",
+        )
+        .arguments(&[
+            arg::block("group_consumer", &[arg::string("group"), arg::string("consumer")])
+                .token("GROUP"),
+            arg::COUNT,
+            BLOCK,
+            arg::integer("min-idle-time").token("CLAIM").optional().since("8.4.0"),
+            arg::token("noack", "NOACK").optional(),
+            STREAMS,
+        ]),
+];
+
+const BLOCK: Argument = arg::integer("milliseconds").token("BLOCK").optional();
+const STREAMS: Argument =
+    arg::block("streams", &[arg::KEYS, arg::string("id").multiple()]).token("STREAMS");
+
+const NEW_OUTSIDE_GROUP: CommandError = CommandError::text(
+    "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> \
+     option.",
+);
+
+/// A stream that `XREAD` reads.
+struct Read<'a> {
+    key: &'a [u8],
+    /// The last id that the client knows.
+    after: StreamId,
+}
+
+/// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key … id …`
+fn xread(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let request = Request::parse(args, Reader::Client)?;
+    if request.timeout.is_none() {
+        cx.work().never_wait();
+    }
+    if request.keys.len() > 1 || request.timeout.is_some() {
+        // The command must not wait if there already is an entry, committed or not.
+        cx.see_uncommitted();
+    }
+    let mut reads = Vec::with_capacity(request.keys.len());
+    for (key, id) in request.keys.iter().copied().zip(&request.ids) {
+        let after = match StreamId::parse(id, 0) {
+            // With several keys, the error of a key precedes that of a later id.
+            Ok(after) if request.keys.len() == 1 && after != StreamId::MAX => after,
+            _ => known_id(cx, key, id)?,
+        };
+        reads.push(Read { key, after });
+    }
+    let mut parts = CountedItems::new(reply);
+    for read in &reads {
+        let Some(from) = read.after.next() else { continue };
+        let end = parts.end();
+        cx.stream(read.key).range(EntryRange::starting_at(from, request.count), |entries| {
+            parts.truncate(end);
+            if !entries.is_empty() {
+                write_entries(&mut begin_part(&mut parts, read.key), entries);
+            }
+        })?;
+    }
+    match request.timeout {
+        _ if parts.count() > 0 => write_parts(&parts, reply),
+        None => reply.null_array(),
+        Some(timeout) => {
+            cx.wait_for_keys(&request.keys, timeout, Nil::Array, reply)?;
+            cx.run_again_as(with_known_ids(args, &reads));
+        }
+    }
+    Ok(())
+}
+
+/// The last id that the client knows. Fails first if the key has another type.
+fn known_id(cx: &mut Context<'_, '_>, key: &[u8], id: &[u8]) -> Result<StreamId, CommandError> {
+    let last_id = cx.stream(key).last_id()?;
+    match id {
+        b"$" => Ok(last_id),
+        b"+" => Ok(cx.stream(key).newest()?.and_then(StreamId::previous).unwrap_or_default()),
+        b">" => Err(NEW_OUTSIDE_GROUP),
+        id => StreamId::parse(id, 0).map_err(CommandError::because),
+    }
+}
+
+/// The request with the id that each `$` means now.
+fn with_known_ids(args: Args<'_>, reads: &[Read<'_>]) -> OwnedRequest {
+    let first = args.len() - reads.len();
+    let ids: Vec<String> = reads.iter().map(|read| read.after.to_string()).collect();
+    OwnedRequest::of(args.iter().enumerate().map(|(at, word)| match word {
+        b"$" if at >= first => ids[at - first].as_bytes(),
+        word => word,
+    }))
+}

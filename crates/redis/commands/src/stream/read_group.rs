@@ -1,0 +1,91 @@
+//! `XREADGROUP`: entries for one consumer of a group.
+
+use std::time::Duration;
+
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult, clipped};
+use aryavarth_keyspace::handles::stream::{Delivered, GroupReader, Wanted};
+use aryavarth_keyspace::handles::waiting::Awaited;
+use aryavarth_keyspace::handles::waiting::Nil;
+use aryavarth_resp::{Args, CountedItems, Reply};
+use aryavarth_types::stream::StreamId;
+
+use super::read_request::{Reader, Request, begin_part, write_parts};
+use super::{write_content, write_entry, write_id};
+
+const NO_GROUP_OPTION: CommandError = CommandError::text("ERR Missing GROUP option for XREADGROUP");
+
+/// Shortest pause, in milliseconds, before a waiting command looks for idle entries again.
+const SHORTEST_PAUSE: i64 = 10;
+
+/// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time]
+/// [NOACK] STREAMS key … id …`
+pub(super) fn xreadgroup(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let request = Request::parse(args, Reader::Group)?;
+    let Request { delivery, count, min_idle, .. } = request;
+    let (group, consumer) = request.group.ok_or(NO_GROUP_OPTION)?;
+    let reader = GroupReader { group, consumer, delivery, count, min_idle };
+    let wanted = request.ids.iter().map(|id| parse_wanted(id));
+    let mut parts = CountedItems::new(reply);
+    let pause =
+        reader.read(cx, request.keys.iter().copied(), wanted, |key, wanted, delivered| {
+            if wanted == Wanted::New && delivered.is_empty() {
+                return;
+            }
+            let reply = &mut begin_part(&mut parts, key);
+            reply.array(delivered.len());
+            for Delivered { id, entry, claimed } in delivered {
+                match entry {
+                    Some(entry) if wanted == Wanted::New && min_idle.is_some() => {
+                        let (idle, deliveries) = claimed.unwrap_or_default();
+                        reply.array(4);
+                        write_content(reply, entry);
+                        reply.integer(idle);
+                        reply.integer(deliveries);
+                    }
+                    Some(entry) => write_entry(reply, entry),
+                    None => {
+                        reply.array(2);
+                        write_id(reply, *id);
+                        reply.null_array();
+                    }
+                }
+            }
+        })?;
+    match request.timeout {
+        _ if parts.count() > 0 => write_parts(&parts, reply),
+        None => reply.null_array(),
+        Some(timeout) => {
+            cx.wait_for_keys(&request.keys, timeout, Nil::Array, reply)?;
+            cx.await_group(match min_idle {
+                Some(0) => Awaited::Pending(group.into()),
+                _ => Awaited::Group(group.into()),
+            });
+            // Without a minimum, an entry can be claimed once it is pending, which is a write.
+            if let Some(pause) = pause.filter(|_| min_idle > Some(0)) {
+                let pause = Duration::from_millis(pause.max(SHORTEST_PAUSE) as u64);
+                cx.run_again_after(pause, |timeout| request.with_timeout(args, timeout));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn parse_wanted(id: &[u8]) -> Result<Wanted, CommandError> {
+    match id {
+        b">" => Ok(Wanted::New),
+        b"$" | b"+" => {
+            let id = clipped(id);
+            Err(CommandError::new(format!(
+                "ERR The {id} ID is meaningless in the context of XREADGROUP: you want to read the \
+                 history of this consumer by specifying a proper ID, or use the > ID to get new \
+                 messages. The {id} ID would just return an empty result set."
+            )))
+        }
+        id => StreamId::parse(id, 0).map(Wanted::Pending).map_err(CommandError::because),
+    }
+}

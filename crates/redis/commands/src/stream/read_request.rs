@@ -1,0 +1,165 @@
+//! The arguments of `XREAD` and `XREADGROUP`, and their reply.
+
+use std::time::Duration;
+
+use aryavarth_keyspace::error::{CommandError, parse_integer};
+use aryavarth_keyspace::handles::stream::Delivery;
+use aryavarth_keyspace::handles::waiting::BlockTimeout;
+use aryavarth_resp::{Args, Arguments, CountedItems, OwnedRequest, Protocol, Reply};
+use aryavarth_types::integer;
+
+const GROUP_OPTION: CommandError = CommandError::text(
+    "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.",
+);
+const NOACK_OPTION: CommandError = CommandError::text(
+    "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.",
+);
+const CLAIM_OPTION: CommandError = CommandError::text(
+    "ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.",
+);
+const INVALID_IDLE: CommandError =
+    CommandError::text("ERR min-idle-time is not an integer or out of range");
+const NEGATIVE_IDLE: CommandError =
+    CommandError::text("ERR min-idle-time must be a positive integer");
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reader {
+    /// `XREAD`
+    Client,
+    /// `XREADGROUP`
+    Group,
+}
+
+pub(super) struct Request<'a> {
+    /// The names of the group and of the consumer.
+    pub group: Option<(&'a [u8], &'a [u8])>,
+    pub delivery: Delivery,
+    /// Maximum number of entries of each stream.
+    pub count: usize,
+    pub timeout: Option<BlockTimeout>,
+    /// The number of the argument with the timeout.
+    timeout_place: usize,
+    /// `CLAIM`: the consumer also gets entries that have been pending for so many milliseconds.
+    pub min_idle: Option<i64>,
+    pub keys: Vec<&'a [u8]>,
+    /// As many as keys; the last arguments.
+    pub ids: Vec<&'a [u8]>,
+}
+
+/// The number of words of an option, with its name and its values. `None` for any other word.
+fn length(option: &[u8]) -> Option<usize> {
+    const OPTIONS: [(&str, usize); 5] =
+        [("BLOCK", 2), ("CLAIM", 2), ("COUNT", 2), ("GROUP", 3), ("NOACK", 1)];
+    let mut options = OPTIONS.iter();
+    let found = options.find(|(name, _)| option.eq_ignore_ascii_case(name.as_bytes()));
+    found.map(|(_, length)| *length)
+}
+
+/// The number of the first key, which follows `STREAMS`. The value of an option may be the same
+/// word.
+pub(super) fn first_key(args: &dyn Arguments) -> Option<usize> {
+    let mut at = 1;
+    while at + 1 < args.count() {
+        match length(args.argument(at)) {
+            Some(length) => at += length,
+            None => return args.argument(at).eq_ignore_ascii_case(b"STREAMS").then_some(at + 1),
+        }
+    }
+    None
+}
+
+impl<'a> Request<'a> {
+    pub fn parse(args: Args<'a>, reader: Reader) -> Result<Request<'a>, CommandError> {
+        let mut request = Request {
+            group: None,
+            delivery: Delivery::UntilAcknowledged,
+            count: usize::MAX,
+            timeout: None,
+            timeout_place: 0,
+            min_idle: None,
+            keys: Vec::new(),
+            ids: Vec::new(),
+        };
+        let (mut at, first_key) = (1, first_key(&args));
+        while let Some(option) = args.get(at) {
+            let rest = args.from(at + 1);
+            if first_key == Some(at + 1) {
+                if rest.len() % 2 == 1 {
+                    return Err(unbalanced(reader));
+                }
+                request.keys = rest.iter().take(rest.len() / 2).collect();
+                request.ids = rest.iter().skip(rest.len() / 2).collect();
+                return Ok(request);
+            }
+            let length = length(option).ok_or(CommandError::Syntax)?;
+            match (option.to_ascii_uppercase().as_slice(), rest.get(0), rest.get(1)) {
+                (b"BLOCK", Some(timeout), _) => {
+                    request.timeout = Some(BlockTimeout::millis(timeout)?);
+                    request.timeout_place = at + 1;
+                }
+                (b"CLAIM", Some(_), _) if reader == Reader::Client => return Err(CLAIM_OPTION),
+                (b"CLAIM", Some(min_idle), _) => {
+                    let min_idle = integer::parse_i64(min_idle).ok_or(INVALID_IDLE)?;
+                    if min_idle < 0 {
+                        return Err(NEGATIVE_IDLE);
+                    }
+                    request.min_idle = Some(min_idle);
+                }
+                (b"COUNT", Some(count), _) => {
+                    // 0 and negative numbers mean no limit.
+                    let count = usize::try_from(parse_integer(count)?).unwrap_or(0);
+                    request.count = if count == 0 { usize::MAX } else { count };
+                }
+                (b"GROUP", Some(_), Some(_)) if reader == Reader::Client => {
+                    return Err(GROUP_OPTION);
+                }
+                (b"GROUP", Some(group), Some(consumer)) => {
+                    request.group = Some((group, consumer));
+                }
+                (b"NOACK", ..) if reader == Reader::Client => return Err(NOACK_OPTION),
+                (b"NOACK", ..) => request.delivery = Delivery::Once,
+                _ => return Err(CommandError::Syntax),
+            }
+            at += length;
+        }
+        Err(CommandError::Syntax)
+    }
+
+    /// The same request with another timeout. `args` are those that were parsed.
+    pub fn with_timeout(&self, args: Args<'_>, timeout: Duration) -> OwnedRequest {
+        // 0 would mean no limit.
+        let millis = timeout.as_millis().max(1).to_string();
+        let mut words: Vec<&[u8]> = args.iter().collect();
+        words[self.timeout_place] = millis.as_bytes();
+        OwnedRequest::of(words)
+    }
+}
+
+fn unbalanced(reader: Reader) -> CommandError {
+    let (command, id) = match reader {
+        Reader::Client => ("xread", "ID, '+', or '$'"),
+        Reader::Group => ("xreadgroup", "ID or '>'"),
+    };
+    CommandError::new(format!(
+        "ERR Unbalanced '{command}' list of streams: for each stream key an {id} must be \
+         specified."
+    ))
+}
+
+/// Begins the reply of one of several streams. An array of entries must follow.
+pub(super) fn begin_part<'p>(parts: &'p mut CountedItems<'_>, key: &[u8]) -> Reply<'p> {
+    let mut reply = parts.add();
+    if reply.protocol() == Protocol::Two {
+        reply.array(2);
+    }
+    reply.bulk(key);
+    reply
+}
+
+/// Writes the replies of several streams.
+pub(super) fn write_parts(parts: &CountedItems<'_>, reply: &mut Reply<'_>) {
+    match reply.protocol() {
+        Protocol::Two => parts.write_array(reply),
+        Protocol::Three => parts.write_map(reply),
+    }
+}

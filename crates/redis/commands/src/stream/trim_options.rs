@@ -1,0 +1,128 @@
+//! The options of `XADD` and `XTRIM` that trim a stream.
+
+use aryavarth_keyspace::error::{CommandError, parse_integer};
+use aryavarth_keyspace::handles::stream::Missing;
+use aryavarth_resp::Args;
+use aryavarth_types::stream::{
+    BlockSize, DeletionPolicy, NewId, Precision, StreamId, Threshold, Trim,
+};
+
+use super::deletion::parse_policy;
+use super::producers::Producer;
+
+const TWO_THRESHOLDS: CommandError = CommandError::text(
+    "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
+);
+const NEGATIVE_LENGTH: CommandError = CommandError::text("ERR The MAXLEN argument must be >= 0.");
+const NEGATIVE_LIMIT: CommandError = CommandError::text("ERR The LIMIT argument must be >= 0.");
+const LIMIT_WITHOUT_THRESHOLD: CommandError = CommandError::text(
+    "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
+);
+const LIMIT_OF_EXACT: CommandError =
+    CommandError::text("ERR syntax error, LIMIT cannot be used without the special ~ option");
+const NO_THRESHOLD: CommandError =
+    CommandError::text("ERR syntax error, XTRIM must be called with a trimming strategy");
+const TWO_PRODUCERS: CommandError =
+    CommandError::text("ERR syntax error, IDMP/IDMPAUTO specified multiple times");
+
+/// The command that has the options.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Trimmer {
+    Add,
+    Trim,
+}
+
+/// The arguments between the key and the fields.
+#[derive(Debug)]
+pub(super) struct Options<'a> {
+    pub trim: Option<Trim>,
+    pub policy: DeletionPolicy,
+    pub missing: Missing,
+    pub producer: Option<Producer<'a>>,
+    /// The id for `XADD`.
+    pub id: NewId,
+    /// The number of the first field.
+    pub fields: usize,
+}
+
+impl<'a> Options<'a> {
+    pub fn parse(
+        args: Args<'a>,
+        trimmer: Trimmer,
+        blocks: BlockSize,
+    ) -> Result<Options<'a>, CommandError> {
+        let (mut threshold, mut limit) = (None, None);
+        let mut is_exact = true;
+        let (mut policy, mut missing) = (None, Missing::Create);
+        let (mut id, mut producer) = (None, None);
+        let mut at = 2;
+        while at < args.len() && id.is_none() {
+            let following = args.len() - at - 1;
+            let parse: Option<ParseThreshold> = if following == 0 {
+                None
+            } else if args.is(at, "MAXLEN") {
+                Some(parse_length)
+            } else if args.is(at, "MINID") {
+                Some(parse_id)
+            } else {
+                None
+            };
+            if let Some(parse) = parse {
+                if threshold.is_some() {
+                    return Err(TWO_THRESHOLDS);
+                }
+                let operator = args.get(at + 1).filter(|_| following > 1);
+                is_exact = operator != Some(b"~".as_slice());
+                let skipped = usize::from(matches!(operator, Some(b"~" | b"=")));
+                at += 1 + skipped;
+                threshold = Some(parse(&args[at])?);
+            } else if following > 0 && args.is(at, "LIMIT") {
+                at += 1;
+                let entries =
+                    usize::try_from(parse_integer(&args[at])?).map_err(|_| NEGATIVE_LIMIT)?;
+                limit = Some(entries);
+            } else if policy.is_none()
+                && let Some(named) = parse_policy(&args[at])
+            {
+                policy = Some(named);
+            } else if trimmer == Trimmer::Trim {
+                return Err(CommandError::Syntax);
+            } else if args.is(at, "NOMKSTREAM") {
+                missing = Missing::Leave;
+            } else if let Some(named) = Producer::parse(args.from(at)) {
+                if producer.replace(named).is_some() {
+                    return Err(TWO_PRODUCERS);
+                }
+                at += named.check()?;
+            } else {
+                id = Some(NewId::parse(&args[at]).map_err(CommandError::because)?);
+            }
+            at += 1;
+        }
+        let trim = match threshold {
+            None if limit.is_some_and(|limit| limit > 0) => return Err(LIMIT_WITHOUT_THRESHOLD),
+            None if trimmer == Trimmer::Trim => return Err(NO_THRESHOLD),
+            _ if is_exact && limit.is_some() => return Err(LIMIT_OF_EXACT),
+            None => None,
+            Some(threshold) if is_exact => Some(Trim { threshold, precision: Precision::Exact }),
+            Some(threshold) => {
+                // 0 means no limit.
+                let limit = Some(limit.unwrap_or(blocks.trim_limit())).filter(|limit| *limit > 0);
+                Some(Trim { threshold, precision: Precision::Blocks { limit } })
+            }
+        };
+        // Without an id there are no fields either, which the caller refuses.
+        let id = id.unwrap_or(NewId::Automatic);
+        Ok(Options { trim, policy: policy.unwrap_or_default(), missing, producer, id, fields: at })
+    }
+}
+
+type ParseThreshold = fn(&[u8]) -> Result<Threshold, CommandError>;
+
+fn parse_length(text: &[u8]) -> Result<Threshold, CommandError> {
+    usize::try_from(parse_integer(text)?).map(Threshold::Length).map_err(|_| NEGATIVE_LENGTH)
+}
+
+fn parse_id(text: &[u8]) -> Result<Threshold, CommandError> {
+    StreamId::parse(text, 0).map(Threshold::Id).map_err(CommandError::because)
+}

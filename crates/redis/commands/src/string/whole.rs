@@ -1,0 +1,391 @@
+//! Whole strings: `GET SET SETNX SETEX PSETEX GETSET GETDEL GETEX MGET MSET MSETNX MSETEX`.
+
+use aryavarth_acl::spec::flags::KeyFlags;
+use aryavarth_acl::spec::{arg, keys};
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_keyspace::handles::distinct_keys::DistinctKeys;
+use aryavarth_keyspace::handles::string::Shown;
+use aryavarth_resp::{Args, Arguments, Reply};
+use aryavarth_types::integer;
+use aryavarth_types::time_to_live::{Base, Unit};
+
+use super::options::{self, Answer, Condition, Lifetime, Options, Taker};
+use crate::definition::Command;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("get", get)
+        .arity(2)
+        .flags("readonly fast")
+        .key(1, "RO access")
+        .docs("Reads a string; null for a missing key", "1.0.0", "O(N) for a string of N bytes")
+        .arguments(&[arg::KEY]),
+    Command::new("set", set)
+        .arity(-3)
+        .flags("write denyoom")
+        .overwrites()
+        .key(1, "RW access update variable_flags")
+        .key_flags_by(set_flags)
+        .docs(
+            "Writes a string, optionally with a condition and a deadline",
+            "1.0.0",
+            "O(N) for a string of N bytes",
+        )
+        .arguments(&[
+            arg::KEY,
+            arg::string("value"),
+            arg::one_of(
+                "condition",
+                &[
+                    arg::token("nx", "NX"),
+                    arg::token("xx", "XX"),
+                    arg::string("ifeq-value").token("IFEQ").since("8.4.0"),
+                    arg::string("ifne-value").token("IFNE").since("8.4.0"),
+                    arg::string("ifdeq-digest").token("IFDEQ").since("8.4.0"),
+                    arg::string("ifdne-digest").token("IFDNE").since("8.4.0"),
+                ],
+            )
+            .optional()
+            .since("2.6.12"),
+            arg::token("get", "GET").optional().since("6.2.0"),
+            arg::one_of(
+                "expiration",
+                &[
+                    arg::EX.since("2.6.12"),
+                    arg::PX.since("2.6.12"),
+                    arg::EXAT.since("6.2.0"),
+                    arg::PXAT.since("6.2.0"),
+                    arg::token("keepttl", "KEEPTTL").since("6.0.0"),
+                ],
+            )
+            .optional(),
+        ]),
+    Command::new("setnx", setnx)
+        .arity(3)
+        .flags("write denyoom fast")
+        .key(1, "OW insert")
+        .docs("Writes a string, unless the key exists", "1.0.0", "O(N) for a string of N bytes")
+        .arguments(&[arg::KEY, arg::string("value")]),
+    Command::new("setex", setex)
+        .arity(4)
+        .flags("write denyoom")
+        .overwrites()
+        .key(1, "OW update")
+        .docs(
+            "Writes a string that expires after some seconds",
+            "2.0.0",
+            "O(N) for a string of N bytes",
+        )
+        .arguments(&[arg::KEY, arg::integer("seconds"), arg::string("value")]),
+    Command::new("psetex", psetex)
+        .arity(4)
+        .flags("write denyoom")
+        .overwrites()
+        .key(1, "OW update")
+        .docs(
+            "Writes a string that expires after some milliseconds",
+            "2.6.0",
+            "O(N) for a string of N bytes",
+        )
+        .arguments(&[arg::KEY, arg::integer("milliseconds"), arg::string("value")]),
+    Command::new("getset", getset)
+        .arity(3)
+        .flags("write denyoom fast")
+        .key(1, "RW access update")
+        .hits()
+        .docs(
+            "Writes a string, and returns the one that it replaces",
+            "1.0.0",
+            "O(N) for N bytes of both strings",
+        )
+        .deprecated("6.2.0", "`SET ... GET`")
+        .arguments(&[arg::KEY, arg::string("value")]),
+    Command::new("getdel", getdel)
+        .only_removes()
+        .arity(2)
+        .flags("write fast")
+        .key(1, "RW access delete")
+        .hits()
+        .docs("Reads a string and deletes it in one step", "6.2.0", "O(N) for a string of N bytes")
+        .arguments(&[arg::KEY]),
+    Command::new("getex", getex)
+        .arity(-2)
+        .flags("write fast")
+        .key(1, "RW access update")
+        .hits()
+        .docs(
+            "Reads a string, and can set or clear its deadline",
+            "6.2.0",
+            "O(N) for a string of N bytes",
+        )
+        .arguments(&[arg::KEY, arg::EXPIRY_OR_PERSIST]),
+    Command::new("mget", mget)
+        .arity(-2)
+        .flags("readonly fast")
+        .keys_in(1, -1, 1, "RO access")
+        .tips(&["request_policy:multi_shard"])
+        .docs("Reads several strings at one moment", "1.0.0", "O(N) for N bytes of all strings")
+        .arguments(&[arg::KEYS]),
+    Command::new("mset", mset)
+        .arity(-3)
+        .flags("write denyoom")
+        .overwrites()
+        .keys_in(1, -1, 2, "OW update")
+        .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
+        .docs("Writes several strings in one step", "1.0.1", "O(N) for N bytes of all strings")
+        .arguments(&[arg::block("key_value", &[arg::KEY, arg::string("value")]).multiple()]),
+    Command::new("msetnx", msetnx)
+        .arity(-3)
+        .flags("write denyoom")
+        .keys_in(1, -1, 2, "OW insert")
+        .docs(
+            "Writes several strings in one step, unless one of the keys exists",
+            "1.0.1",
+            "O(N) for N bytes of all strings",
+        )
+        .arguments(&[arg::block("key_value", &[arg::KEY, arg::string("value")]).multiple()]),
+    Command::new("msetex", msetex)
+        .arity(-4)
+        .flags("write denyoom")
+        .counted_keys(1, 2, "OW update")
+        .docs(
+            "Writes several strings in one step, with a common condition and deadline",
+            "8.4.0",
+            "O(N) for N bytes of all strings",
+        )
+        .arguments(&[
+            arg::NUMKEYS,
+            arg::block("data", &[arg::KEY, arg::string("value")]).multiple(),
+            arg::NX_OR_XX,
+            arg::EXPIRY_OR_KEEPTTL,
+        ]),
+];
+
+/// `GET key`
+fn get(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    answer_value(cx, &args[1], reply).map(|_| ())
+}
+
+/// Replies with the string at a key, or null.
+#[inline]
+fn answer_value(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    reply: &mut Reply<'_>,
+) -> Result<Shown, CommandError> {
+    let shown = cx.string(key).show(reply)?;
+    match shown {
+        Shown::String { .. } => {}
+        Shown::OtherType => return Err(CommandError::WRONG_TYPE),
+        Shown::Missing => reply.null(),
+    }
+    Ok(shown)
+}
+
+/// `SET key value [NX | XX | IFEQ … | IFNE … | IFDEQ … | IFDNE …] [GET] [EX … | PX … | EXAT … |
+/// PXAT … | KEEPTTL]`
+fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    if args.len() > 3 {
+        return set_with_options(cx, args, reply);
+    }
+    cx.string(&args[1]).set(&args[2], None, "set")?;
+    reply.ok();
+    Ok(())
+}
+
+/// `GET` returns the old value, and a condition on the value reveals something about it. Both need
+/// permission to read.
+fn set_flags(args: &dyn Arguments) -> KeyFlags {
+    const READS: [&[u8]; 5] = [b"get", b"ifeq", b"ifne", b"ifdeq", b"ifdne"];
+    match READS.iter().any(|word| keys::any(args, 3, word)) {
+        true => const { KeyFlags::parse("RW access update") },
+        false => const { KeyFlags::parse("OW update") },
+    }
+}
+
+fn set_with_options(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let options = Options::parse(args, 3, Taker::Set)?;
+    let deadline = options.lifetime.deadline(cx.beginning(), "set")?;
+    let key = &args[1];
+    let mut found = None;
+    if options.look_at_the_key() {
+        let needs_string = options.answer == Answer::OldValue
+            || matches!(options.condition, Condition::Compared(_));
+        let start = reply.buffer().len();
+        let look = |value: &[u8], expires_at| {
+            reply.buffer().truncate(start);
+            if options.answer == Answer::OldValue {
+                reply.bulk(value);
+            }
+            (options.condition.holds(Some(value)), expires_at)
+        };
+        found = match needs_string {
+            true => cx.string(key).read(look)?,
+            false => cx.expiry(key)?.map(|at| (options.condition.holds(Some(b"")), at)),
+        };
+    }
+    if found.is_none() && options.answer == Answer::OldValue {
+        reply.null();
+    }
+    let (holds, expires_at) = found.unwrap_or_else(|| (options.condition.holds(None), None));
+    if holds? {
+        let kept = expires_at.filter(|_| options.lifetime == Lifetime::Kept);
+        match deadline {
+            Some(deadline) => cx.string(key).set_until(&args[2], deadline)?,
+            None => cx.string(key).set(&args[2], kept, "set")?,
+        }
+        if options.answer == Answer::Outcome {
+            reply.ok();
+        }
+    } else if options.answer == Answer::Outcome {
+        reply.null();
+    }
+    Ok(())
+}
+
+/// `SETNX key value`
+fn setnx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    if cx.exists(&args[1])? {
+        reply.integer(0);
+    } else {
+        cx.string(&args[1]).set(&args[2], None, "set")?;
+        reply.integer(1);
+    }
+    Ok(())
+}
+
+/// `SETEX key seconds value`
+fn setex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    set_for(cx, args, Unit::Seconds, "setex", reply)
+}
+
+/// `PSETEX key milliseconds value`
+fn psetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    set_for(cx, args, Unit::Milliseconds, "psetex", reply)
+}
+
+fn set_for(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    unit: Unit,
+    command: &'static str,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let deadline = options::deadline(&args[2], unit, Base::Now, cx.beginning(), command)?;
+    cx.string(&args[1]).set_until(&args[3], deadline)?;
+    reply.ok();
+    Ok(())
+}
+
+/// `GETSET key value`
+fn getset(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    answer_value(cx, &args[1], reply)?;
+    cx.string(&args[1]).set(&args[2], None, "set")
+}
+
+/// `GETDEL key`
+fn getdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    if answer_value(cx, &args[1], reply)? != Shown::Missing {
+        cx.remove(&args[1]);
+    }
+    Ok(())
+}
+
+/// `GETEX key [EX … | PX … | EXAT … | PXAT … | PERSIST]`
+fn getex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let options = Options::parse(args, 2, Taker::GetEx)?;
+    let Shown::String { expires_at } = answer_value(cx, &args[1], reply)? else { return Ok(()) };
+    if options.lifetime == Lifetime::Unsaid {
+        return Ok(());
+    }
+    // Redis looks at the time only if there is something to apply it to.
+    let deadline = options.lifetime.deadline(cx.beginning(), "getex")?;
+    if deadline != expires_at {
+        cx.set_deadline(&args[1], deadline)?;
+    }
+    Ok(())
+}
+
+/// `MGET key [key …]`: null for collections, too.
+fn mget(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    if args.len() > 2 {
+        cx.see_uncommitted();
+    }
+    let start = reply.buffer().len();
+    reply.array(args.len() - 1);
+    for key in args.iter().skip(1) {
+        if !matches!(cx.string(key).show(reply)?, Shown::String { .. }) {
+            reply.null();
+        }
+        if reply.overflows() {
+            break;
+        }
+        cx.work().expect_bytes(reply.buffer().len() - start)?;
+    }
+    Ok(())
+}
+
+/// Writes all pairs, or none if one of them is refused.
+fn set_all(cx: &mut Context<'_, '_>, args: Args<'_>) -> CommandResult {
+    cx.limits().check_all(args.pairs().map(|(key, value)| (key, value.len())))?;
+    args.pairs().try_for_each(|(key, value)| cx.string(key).set(value, None, "set"))
+}
+
+/// `MSET key value [key value …]`
+fn mset(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    if args.len().is_multiple_of(2) {
+        return Err(CommandError::WrongArguments("mset"));
+    }
+    set_all(cx, args.from(1))?;
+    reply.ok();
+    Ok(())
+}
+
+/// `MSETNX key value [key value …]`
+fn msetnx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    if args.len().is_multiple_of(2) {
+        return Err(CommandError::WrongArguments("msetnx"));
+    }
+    for key in DistinctKeys::of(args.from(1).pairs().map(|(key, _)| key)).keys {
+        if cx.exists(key)? {
+            reply.integer(0);
+            return Ok(());
+        }
+    }
+    set_all(cx, args.from(1))?;
+    reply.integer(1);
+    Ok(())
+}
+
+/// `MSETEX numkeys key value [key value …] [NX | XX] [EX … | PX … | EXAT … | PXAT … | KEEPTTL]`
+fn msetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let count = integer::parse_i64(&args[1]).filter(|count| (1..=i32::MAX.into()).contains(count));
+    let count = count.ok_or(CommandError::text("ERR invalid numkeys value"))? as usize;
+    let behind = 2 + 2 * count;
+    if behind > args.len() {
+        return Err(CommandError::text("ERR wrong number of key-value pairs"));
+    }
+    let options = Options::parse(args, behind, Taker::MSetEx)?;
+    let deadline = options.lifetime.deadline(cx.beginning(), "msetex")?;
+    let each = || args.from(2).pairs().take(count);
+    for key in DistinctKeys::of(each().map(|(key, _)| key)).keys {
+        if !options.condition.holds(cx.exists(key)?.then_some(b""))? {
+            reply.integer(0);
+            return Ok(());
+        }
+    }
+    cx.limits().check_all(each().map(|(key, value)| (key, value.len())))?;
+    for (key, value) in each() {
+        let kept = if options.lifetime == Lifetime::Kept { cx.expiry(key)? } else { None };
+        match deadline {
+            Some(deadline) => cx.string(key).set_until(value, deadline)?,
+            None => cx.string(key).set(value, kept.flatten(), "set")?,
+        }
+    }
+    reply.integer(1);
+    Ok(())
+}

@@ -1,0 +1,182 @@
+//! Commands that need more room than the open batch has, while the log refuses batches.
+
+use std::sync::atomic::Ordering;
+
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::CommandError;
+use aryavarth_keyspace::handles::batch_limits::{
+    ELEMENT_OVERHEAD, MAX_BEFORE_LAST, RECORD_OVERHEAD,
+};
+use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::handles::probe::Probe;
+use aryavarth_write_path::BatchError;
+
+use super::client::{Client, run, try_run, with_client};
+
+/// Bytes of an element that fits into a batch only if the batch contains nothing else.
+const FULL: usize = (MAX_BEFORE_LAST - ELEMENT_OVERHEAD) as usize;
+
+/// Fills the open batch, so that it has room for only `room` more bytes. No other one is begun.
+fn leave_room(cx: &mut Context<'_, '_>, room: u64) {
+    cx.mode = Mode::Transaction;
+    let (records, bytes) = Probe(cx).queue().gathered();
+    let used = bytes + (records as u64 + 1) * RECORD_OVERHEAD;
+    let filler = vec![0u8; (MAX_BEFORE_LAST - used - room) as usize];
+    Probe(cx).queue().stage_element(b"filler", Some(&filler));
+}
+
+/// As [`Client::run`], with room for only `room` bytes in the batch.
+fn run_within(client: &mut Client<'_>, room: u64, words: &[&str]) -> String {
+    client.during(words, |cx, args| {
+        leave_room(cx, room);
+        run(cx, args)
+    })
+}
+
+#[test]
+fn a_command_fails_if_writes_that_it_has_seen_are_refused() {
+    with_client(|client, refuses| {
+        client.run(&["SET", "a", "1"]);
+        refuses.store(true, Ordering::SeqCst);
+        let checked = client.during(&["APPEND", "a", "2"], |cx, _| {
+            assert!(cx.exists(b"a").unwrap());
+            cx.limits().check_elements(1, FULL)
+        });
+        let is_refused = matches!(checked, Err(CommandError::Batch(BatchError::NotLed)));
+        assert!(is_refused, "{checked:?}");
+        assert_eq!(client.run(&["EXISTS", "a"]), ":0\r\n");
+    });
+}
+
+#[test]
+fn a_command_that_has_not_seen_refused_writes_continues() {
+    with_client(|client, refuses| {
+        client.run(&["SET", "a", "1"]);
+        refuses.store(true, Ordering::SeqCst);
+        let checked =
+            client.during(&["SET", "b", "2"], |cx, _| cx.limits().check_elements(1, FULL));
+        assert!(checked.is_ok(), "{checked:?}");
+    });
+}
+
+#[test]
+fn the_effects_of_a_command_are_not_proposed_before_its_end() {
+    with_client(|client, _| {
+        let (checked, gathered) = client.during(&["SET", "a", "1"], |cx, _| {
+            cx.string(b"a").set(b"1", None, "set").unwrap();
+            (cx.limits().check_elements(1, FULL), Probe(cx).queue().gathered().0)
+        });
+        assert!(checked.is_err());
+        assert_eq!(gathered, 1);
+    });
+}
+
+#[test]
+fn a_command_writes_all_of_its_keys_or_none() {
+    with_client(|client, _| {
+        client.run(&["SET", "a", "1"]);
+        client.during(&["RENAME", "a", "b"], |cx, _| {
+            let written = Probe(cx).write_together(|cx| {
+                cx.remove(b"a");
+                cx.limits().check_elements(1, FULL)
+            });
+            assert!(written.is_err());
+            assert_eq!((Probe(cx).queue().gathered().0, Probe(cx).call().depends), (1, None));
+        });
+        assert_eq!(client.run(&["GET", "a"]), "$1\r\n1\r\n");
+    });
+}
+
+#[test]
+fn a_command_that_changes_nothing_needs_no_room() {
+    with_client(|client, _| {
+        let long = "x".repeat(9000);
+        client.run(&["RPUSH", "list", &long, "1", "2"]);
+        client.run(&["HSET", "hash", "a", &long]);
+        client.run(&["SETRANGE", "string", "100000", "x"]);
+        client.during(&["EXISTS"], |cx, _| leave_room(cx, 0));
+        let mut reply_to = |words: &[&str]| {
+            client.during(words, |cx, args| {
+                cx.mode = Mode::Transaction;
+                try_run(cx, args).unwrap_or_else(|error| error.to_string())
+            })
+        };
+        for (words, reply) in [
+            (&["LREM", "list", "0", "3"][..], ":0\r\n"),
+            (&["LTRIM", "list", "0", "-1"], "+OK\r\n"),
+            (&["LSET", "list", "3", "x"], "ERR index out of range"),
+            (&["LMOVE", "list", "list", "RIGHT", "RIGHT"], "$1\r\n2\r\n"),
+            (
+                &["LMOVEM", "list", "list", "RIGHT", "RIGHT", "COUNT", "2", "BULK"],
+                "*2\r\n$1\r\n1\r\n$1\r\n2\r\n",
+            ),
+            (&["HSET", "hash", "a", &long], ":0\r\n"),
+            (&["APPEND", "string", ""], ":100001\r\n"),
+            (&["DEL", "missing", "other"], ":0\r\n"),
+            (&["BITOP", "OR", "missing", "other"], ":0\r\n"),
+            (&["MSETEX", "1", "list", "x", "NX"], ":0\r\n"),
+        ] {
+            assert_eq!(reply_to(words), reply, "{words:?}");
+        }
+        // The batch is full.
+        for words in [&["LREM", "list", "0", "1"][..], &["DEL", "list", "hash"]] {
+            assert!(reply_to(words).starts_with("ERR too much is written"), "{words:?}");
+        }
+    });
+}
+
+/// Adds 1000 entries to a stream. The first ten are pending for the consumer `few`, the others for
+/// `many`.
+fn fill_stream(client: &mut Client<'_>) {
+    client.run(&["XGROUP", "CREATE", "s", "g", "0", "MKSTREAM"]);
+    for id in 1..=1000 {
+        client.run(&["XADD", "s", &id.to_string(), "f", "v"]);
+    }
+    for (consumer, count) in [("few", "10"), ("many", "990")] {
+        let group = ["XREADGROUP", "GROUP", "g", consumer, "COUNT", count, "STREAMS", "s", ">"];
+        client.run(&group);
+    }
+}
+
+/// Less than the removal of 1000 pending entries needs.
+const LITTLE_ROOM: u64 = 16 << 10;
+
+#[test]
+fn a_group_is_removed_whatever_the_number_of_its_pending_entries() {
+    with_client(|client, _| {
+        fill_stream(client);
+        let removed = run_within(client, LITTLE_ROOM, &["XGROUP", "DESTROY", "s", "g"]);
+        assert_eq!(removed, ":1\r\n");
+        client.run(&["XGROUP", "CREATE", "s", "g", "0"]);
+        assert_eq!(client.run(&["XPENDING", "s", "g"]), "*4\r\n:0\r\n$-1\r\n$-1\r\n*-1\r\n");
+        assert_eq!(client.run(&["XACK", "s", "g", "1", "500"]), ":0\r\n");
+    });
+}
+
+#[test]
+fn a_consumer_with_most_of_the_pending_entries_is_removed() {
+    with_client(|client, _| {
+        fill_stream(client);
+        let words = ["XGROUP", "DELCONSUMER", "s", "g", "many"];
+        assert_eq!(run_within(client, LITTLE_ROOM, &words), ":990\r\n");
+        let pending = client.run(&["XPENDING", "s", "g"]);
+        assert!(pending.starts_with("*4\r\n:10\r\n$3\r\n1-0\r\n$4\r\n10-0\r\n*1\r\n"), "{pending}");
+        assert_eq!(client.run(&["XACK", "s", "g", "1", "500"]), ":1\r\n");
+    });
+}
+
+#[test]
+fn a_field_that_lacks_room_is_written_with_its_hash() {
+    with_client(|client, _| {
+        client.run(&["HSET", "hash", "a", &"x".repeat(9000), "b", "2"]);
+        let value = "y".repeat(9000);
+        // Enough for one record with the whole hash, but not for the field, a root and an owner.
+        let room = 9000 + 2 * ELEMENT_OVERHEAD;
+        assert_eq!(run_within(client, room, &["HSET", "hash", "a", &value]), ":0\r\n");
+        assert_eq!(client.run(&["HGET", "hash", "a"]), format!("$9000\r\n{value}\r\n"));
+        assert_eq!(client.run(&["HGET", "hash", "b"]), "$1\r\n2\r\n");
+        let is_large =
+            client.during(&["HLEN", "hash"], |cx, _| Probe(cx).collection(b"hash").is_ok());
+        assert!(!is_large);
+    });
+}

@@ -1,0 +1,93 @@
+//! A client that calls commands directly.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use aryavarth::KvStore;
+use aryavarth_acl::spec::CommandList;
+use aryavarth_acl::{AclStore, Login};
+use aryavarth_keyspace::error::CommandError;
+use aryavarth_keyspace::fieldsets::Fieldsets;
+use aryavarth_keyspace::handles::access::{DataAccess, ReadClock};
+use aryavarth_keyspace::handles::context::{CallState, Mode, Visibility};
+use aryavarth_keyspace::handles::probe::Probe;
+use aryavarth_keyspace::testing::{RefusingLog, data_with_log};
+use aryavarth_keyspace::{Caller, Context, Lookups, ReadFrom, Sender};
+use aryavarth_resp::{Args, OwnedRequest, Protocol, Reply};
+use aryavarth_write_path::{Log, QueueId, State};
+
+use crate::FAMILIES;
+use crate::definition::Command;
+
+pub struct Client<'s> {
+    pub access: DataAccess<'s>,
+    login: Login,
+    fieldsets: Fieldsets,
+}
+
+impl Client<'_> {
+    /// Calls `run` in place of the command.
+    pub fn during<R>(
+        &mut self,
+        words: &[&str],
+        run: impl FnOnce(&mut Context<'_, '_>, Args<'_>) -> R,
+    ) -> R {
+        let request = OwnedRequest::of(words.iter().map(|word| word.as_bytes()));
+        let caller = Caller {
+            login: &self.login,
+            sender: Sender::Client,
+            reads: &ReadFrom::Leader,
+            flags: &Arc::default(),
+            author: None,
+            fieldsets: &mut self.fieldsets,
+        };
+        let (args, mut call) =
+            (request.args(), CallState::new(QueueId::FIRST, Visibility::Uncommitted));
+        self.access.may_make_room = true;
+        run(&mut Context::new(&mut self.access, &mut call, caller, find(args), Mode::Single), args)
+    }
+
+    /// The reply of a command that must succeed.
+    pub fn run(&mut self, words: &[&str]) -> String {
+        self.during(words, run)
+    }
+
+    pub fn queue(&mut self) -> &mut State {
+        self.access.queue(QueueId::FIRST)
+    }
+}
+
+fn find(args: Args<'_>) -> &'static Command {
+    let mut all = FAMILIES.iter().flat_map(|family| family.commands);
+    let command = all.find(|command| args.is(0, command.name)).unwrap();
+    command.declared_subcommands.iter().find(|sub| args.is(1, sub.name)).unwrap_or(command)
+}
+
+/// Runs a command as a worker does, and returns its reply.
+pub fn try_run(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result<String, CommandError> {
+    let (mode, mut bytes) = (cx.mode, Vec::new());
+    Probe(cx).access().begin_command(mode);
+    cx.begin(args)?;
+    let result = find(args).run.unwrap()(cx, args, &mut Reply::new(&mut bytes, Protocol::Two));
+    cx.finish(result).map(|()| String::from_utf8(bytes).unwrap())
+}
+
+pub fn run(cx: &mut Context<'_, '_>, args: Args<'_>) -> String {
+    try_run(cx, args).unwrap()
+}
+
+/// Calls `test` with a client of new data, and with the flag that makes the log refuse batches.
+pub fn with_client(test: impl FnOnce(&mut Client<'_>, &AtomicBool)) {
+    with_log(RefusingLog::new, |client, log| test(client, &log.refuses));
+}
+
+/// Calls `test` with a client of new data whose log `create` returns.
+pub fn with_log<L: Log + 'static>(
+    create: impl FnOnce(KvStore) -> L,
+    test: impl FnOnce(&mut Client<'_>, &L),
+) {
+    let ((data, log), lookups) = (data_with_log(create), Lookups::default());
+    let access = DataAccess::new(&data, Sender::Client, ReadClock::Expiry, &lookups);
+    let login = AclStore::new(CommandList::new(&[])).default_login();
+    test(&mut Client { access, login, fieldsets: Fieldsets::default() }, &log);
+}

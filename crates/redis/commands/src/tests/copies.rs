@@ -1,0 +1,106 @@
+//! Commands that read a collection with uncommitted changes while they commit batches.
+
+use aryavarth_keyspace::handles::probe::Probe;
+
+use super::client::{Client, with_log};
+use super::stepped_log::{Commit, SteppedLog};
+
+/// Number of elements of the source. A copy commits a batch after the first third of them.
+const LENGTH: usize = 1200;
+/// Number of other effects in the open batch, which is proposed at 8192.
+const FILLED: usize = 8150;
+
+/// The commands for one type. `#` stands for a number.
+struct Case {
+    add: &'static str,
+    changes: &'static [&'static str],
+    /// Each of them writes a copy of `source` to `target`.
+    copies: &'static [&'static str],
+    /// `?` stands for the key.
+    reads: &'static [&'static str],
+}
+
+const COPY: &str = "COPY source target";
+const CASES: &[Case] = &[
+    Case {
+        add: "ZADD source # member#",
+        changes: &["ZINCRBY source 7.5 member#", "ZPOPMIN source", "ZADD source # new#"],
+        copies: &[COPY, "ZUNIONSTORE target 1 source", "ZRANGESTORE target source 0 -1"],
+        reads: &["ZRANGE ? 0 -1 WITHSCORES", "ZUNION 1 ? WITHSCORES"],
+    },
+    Case {
+        add: "SADD source member#",
+        changes: &["SREM source member#", "SADD source new#"],
+        copies: &[COPY, "SUNIONSTORE target source", "SDIFFSTORE target source none"],
+        reads: &["SORT ? ALPHA"],
+    },
+    Case {
+        add: "HSET source member# # other# #",
+        changes: &["HINCRBY source member# 1", "HEXPIREAT source 4102444800 FIELDS 1 other#"],
+        copies: &[COPY],
+        reads: &["HGETALL ?"],
+    },
+    Case {
+        add: "RPUSH source member#",
+        changes: &["LINSERT source AFTER member# new#", "LREM source 1 member#", "RPUSH source #"],
+        copies: &[COPY, "SORT source BY nosort STORE target"],
+        reads: &["LRANGE ? 0 -1"],
+    },
+    Case {
+        add: "XADD source #-1 member# #",
+        changes: &["XGROUP CREATE source group# 0", "XDEL source #-1"],
+        copies: &[COPY],
+        reads: &["XRANGE ? - +", "XINFO GROUPS ?"],
+    },
+];
+
+fn run(client: &mut Client<'_>, line: &str) -> String {
+    client.run(&line.split(' ').collect::<Vec<_>>())
+}
+
+/// Runs a line for each number. The numbers are long, so that the collection is a large one.
+fn run_each(client: &mut Client<'_>, line: &str, numbers: impl Iterator<Item = usize>) {
+    for number in numbers {
+        let line = line.replace("r#", &format!("r{number:070}"));
+        run(client, &line.replace('#', &number.to_string()));
+    }
+}
+
+/// Adds effects to the open batch until it has [`FILLED`].
+fn fill(client: &mut Client<'_>) {
+    client.during(&["EXISTS"], |cx, _| {
+        let state = Probe(cx).queue();
+        for number in state.gathered().0..FILLED {
+            state.stage_element(format!("filler {number}").as_bytes(), None);
+        }
+    });
+}
+
+#[test]
+fn a_copy_has_the_changes_that_it_commits() {
+    for commit in [Commit::AtOnce, Commit::Later] {
+        with_log(
+            |store| SteppedLog::new(store, commit),
+            |client, log| {
+                for case in CASES {
+                    case.copies.iter().for_each(|copy| check(client, log, case, copy));
+                }
+            },
+        );
+    }
+}
+
+fn check(client: &mut Client<'_>, log: &SteppedLog, case: &Case, copy: &str) {
+    run(client, "DEL source target");
+    run_each(client, case.add, 0..LENGTH);
+    log.commit_all(client);
+    case.changes.iter().for_each(|change| run_each(client, change, (0..LENGTH).step_by(3)));
+    fill(client);
+    let before = client.queue().open_batch();
+    run(client, copy);
+    assert_ne!(client.queue().open_batch(), before, "{copy}");
+    for read in case.reads {
+        let [source, target] = ["source", "target"].map(|key| run(client, &read.replace('?', key)));
+        assert!(source == target, "after {copy}, {read} differs");
+    }
+}

@@ -1,0 +1,255 @@
+//! Large JSON documents behave like small ones, and a command costs what it changes.
+
+mod generator;
+
+use aryavarth::Effect;
+use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::handles::probe::Probe;
+use aryavarth_types::elements::contradiction;
+use aryavarth_types::json::Json;
+use aryavarth_types::types::{ModuleType, ValueType};
+use aryavarth_write_path::{Commands, Note};
+
+use self::generator::Generator;
+use super::client::{Client, try_run, with_client};
+use super::stepped_log::propose;
+
+/// The bytes of a record besides its key and its value, about.
+const RECORD_HEADER: usize = 28;
+
+/// Runs a command, whose words lack the key. Returns its reply or its error.
+fn call(client: &mut Client<'_>, key: &str, words: &[impl AsRef<str>]) -> String {
+    let mut words: Vec<_> =
+        words.iter().map(|it| if it.as_ref() == "KEY" { key } else { it.as_ref() }).collect();
+    words.insert(1, key);
+    let outcome = client.during(&words, |cx, args| {
+        // As in a transaction, long work stays on this thread.
+        cx.mode = Mode::Transaction;
+        try_run(cx, args)
+    });
+    outcome.unwrap_or_else(|error| format!("-{error}"))
+}
+
+fn text(client: &mut Client<'_>, key: &str) -> Option<String> {
+    let reply = call(client, key, &["JSON.GET"]);
+    assert!(reply.starts_with('$'), "{reply}");
+    reply.lines().nth(1).map(str::to_owned)
+}
+
+/// Stores a text of any length as one record, as earlier builds did.
+fn store_undivided(client: &mut Client<'_>, key: &str, text: &str) {
+    let tag = ValueType::Module(ModuleType::of::<Json>()).tag();
+    let effect = Effect::Set { value: &Json::record(text.as_bytes()), tag, expires_at: None };
+    client
+        .during(&["JSON.SET", key], |cx, _| Probe(cx).write_record(key.as_bytes(), effect))
+        .unwrap();
+}
+
+/// Checks the nodes, and returns whether the document has any.
+fn verify(client: &mut Client<'_>, key: &str) -> bool {
+    propose(client);
+    let found = client.during(&["JSON.GET", key], |cx, _| {
+        Probe(cx).collection(key.as_bytes()).map(|_| cx.database())
+    });
+    let (Ok(database), data) = (found, client.access.data) else { return false };
+    let (keyspace, now) = (data.databases().keyspace(database), data.store_for_tests().now());
+    let root = keyspace.get_entry(key).unwrap().unwrap();
+    assert_eq!(
+        contradiction(data.databases().elements(), keyspace.number(), &root, now).unwrap(),
+        None
+    );
+    true
+}
+
+/// The commands for replicas in the open batch, from this note on.
+fn described(client: &mut Client<'_>, first: usize) -> Vec<u8> {
+    let notes = client.queue().notes()[first..].iter();
+    let packed = notes.flat_map(|note| match note {
+        Note::Described { commands, .. } => &commands.packed[..],
+        Note::Undescribed => panic!("a change has no description"),
+        _ => &[],
+    });
+    packed.copied().collect()
+}
+
+fn with_feed(test: impl FnOnce(&mut Client<'_>)) {
+    with_client(|client, _| {
+        client.access.data.queues_for_tests().observed().switch_feed(true);
+        test(client);
+    });
+}
+
+/// Runs a command on `tree`, on an undivided copy with the text `before`, and through the description
+/// on `replica`. Returns the new text.
+fn compare(
+    client: &mut Client<'_>,
+    before: &str,
+    words: &[impl AsRef<str> + std::fmt::Debug],
+) -> Option<String> {
+    store_undivided(client, "text", before);
+    let expected = call(client, "text", words);
+    let first = client.queue().notes().len();
+    assert_eq!(call(client, "tree", words), expected, "{words:?}");
+    Commands::each(&described(client, first), |args, _| {
+        let mut words: Vec<_> = args.iter().map(|it| std::str::from_utf8(it).unwrap()).collect();
+        words.remove(1);
+        assert!(!call(client, "replica", &words).starts_with('-'), "{words:?}");
+    });
+    let after = text(client, "text");
+    assert_eq!(text(client, "tree"), after, "{words:?}");
+    assert_eq!(text(client, "replica"), after, "{words:?}");
+    after
+}
+
+fn create(client: &mut Client<'_>, text: &str) {
+    for key in ["tree", "replica"] {
+        assert_eq!(call(client, key, &["JSON.SET", "$", text]), "+OK\r\n");
+    }
+}
+
+#[test]
+fn trees_and_their_replicas_equal_undivided_documents() {
+    let mut trees = 0;
+    for seed in 0..120 {
+        with_feed(|client| {
+            let mut generator = Generator(fastrand::Rng::with_seed(seed));
+            create(client, &generator.value([850, 2000, 4100, 12_000][seed as usize % 4]));
+            let mut current = text(client, "tree");
+            for step in 0..60 {
+                let Some(before) = current.filter(|it| it.len() < 50_000) else { break };
+                current = compare(client, &before, &generator.command(&before));
+                trees += usize::from(step % 3 == 0 && verify(client, "tree"));
+            }
+        });
+    }
+    assert!(trees > 1000, "{trees}");
+}
+
+#[test]
+fn the_nesting_of_a_tree_has_the_same_limit() {
+    with_feed(|client| {
+        let mut current =
+            format!("{}\"{}\",{{}}{}", "[".repeat(126), "x".repeat(5000), "]".repeat(126));
+        create(client, &current);
+        let (inner, long) =
+            (format!("${}", "[0]".repeat(125)), format!("[\"{}\"]", "y".repeat(500)));
+        for value in ["[[]]", "[]", &long, "1"] {
+            for (name, end) in
+                [("JSON.ARRAPPEND", ""), ("JSON.SET", "[1].a"), ("JSON.MERGE", "[-1]")]
+            {
+                current =
+                    compare(client, &current, &[name, &format!("{inner}{end}"), value]).unwrap();
+                assert!(verify(client, "tree"));
+            }
+        }
+    });
+}
+
+#[test]
+fn containers_grow_and_shrink_by_several_levels() {
+    with_client(|client, _| {
+        let start = format!(r#"{{"a":[],"o":{{}},"s":"{}"}}"#, "x".repeat(5000));
+        create(client, &start);
+        let (mut random, mut items) = (fastrand::Rng::with_seed(1), Vec::new());
+        for step in 0..6000 {
+            if step < 3000 {
+                let (at, item) = (random.usize(..=items.len()), format!("\"{step:050}\""));
+                call(client, "tree", &["JSON.ARRINSERT", ".a", &at.to_string(), &item]);
+                call(client, "tree", &["JSON.SET", &format!(".o[{item}]"), "1"]);
+                items.insert(at, item);
+            } else {
+                let at = random.usize(..items.len());
+                let item = items.remove(at);
+                assert!(
+                    call(client, "tree", &["JSON.ARRPOP", ".a", &at.to_string()]).contains(&item)
+                );
+                assert_eq!(call(client, "tree", &["JSON.DEL", &format!(".o[{item}]")]), ":1\r\n");
+            }
+            assert!(step % 500 != 499 || verify(client, "tree"));
+        }
+        assert_eq!(text(client, "tree"), Some(start));
+    });
+}
+
+/// Checks the average cost of each line. `#` is a number below `count`.
+fn check_costs(document: &str, count: usize, lines: &[&str]) {
+    const ROUNDS: usize = 100;
+    with_feed(|client| {
+        call(client, "tree", &["JSON.SET", "$", document]);
+        for line in lines {
+            let (mut logged, mut sent, mut read) = (0, 0, 0);
+            for round in 0..ROUNDS {
+                propose(client);
+                let line = line.replace('#', &(round * 7919 % count).to_string());
+                let reply = call(client, "tree", &line.split(' ').collect::<Vec<_>>());
+                assert!(!reply.starts_with('-'), "{line}: {reply}");
+                let (records, bytes) = client.queue().gathered();
+                logged += records * RECORD_HEADER + bytes as usize;
+                sent += described(client, 0).len();
+                read += client.access.element_reads.count();
+            }
+            let costs = [logged, sent, read].map(|it| it / ROUNDS);
+            assert!(costs[0] <= 1024 && costs[1] <= 1024 && costs[2] <= 16, "{line}: {costs:?}");
+        }
+        assert!(verify(client, "tree"));
+    });
+}
+
+fn list(count: usize, each: fn(usize) -> String) -> String {
+    (0..count).map(each).collect::<Vec<_>>().join(",")
+}
+
+#[test]
+fn a_command_on_a_wide_object_costs_little() {
+    for count in [120, 2000, 70_000] {
+        let document = format!("{{{}}}", list(count, |it| format!("\"m{it}\":{it}")));
+        let lines = [
+            "JSON.NUMINCRBY .m# 1",
+            "JSON.GET .m# .m1",
+            "JSON.OBJLEN",
+            "JSON.TYPE",
+            "JSON.SET .new# true",
+            "JSON.TOGGLE .new#",
+            "JSON.MERGE $ {\"m#\":7}",
+            "JSON.MSET .m# 8",
+            "JSON.DEL .m#",
+            "EXPIRE 1000#",
+        ];
+        check_costs(&document, count, &lines);
+    }
+}
+
+#[test]
+fn a_command_on_a_long_array_costs_little() {
+    for count in [300, 5000, 160_000] {
+        let document = format!("{{\"a\":[{}]}}", list(count, |it| it.to_string()));
+        let lines = [
+            "JSON.SET .a[#] 1",
+            "JSON.GET $.a[-3:]",
+            "JSON.ARRLEN .a",
+            "JSON.ARRAPPEND .a #",
+            "JSON.ARRINSERT .a # 5",
+            "JSON.ARRINSERT .a 7 5",
+            "JSON.ARRPOP .a #",
+            "JSON.DEL .a[#]",
+            "JSON.ARRPOP .a",
+            "JSON.ARRTRIM .a 1 -1",
+        ];
+        check_costs(&document, count, &lines);
+    }
+}
+
+#[test]
+fn a_command_beside_a_long_string_costs_little() {
+    for length in [1000, 8000, 1 << 20] {
+        let document = format!(r#"{{"a":{{"b":{{"n":0,"s":"{}"}}}}}}"#, "x".repeat(length));
+        let lines = [
+            "JSON.NUMINCRBY .a.b.n 1",
+            "JSON.STRAPPEND .a.b.s \"#\"",
+            "JSON.STRLEN .a.b.s",
+            "JSON.OBJKEYS .a.b",
+            r#"JSON.MERGE $ {"a":{"b":{"n":#}}}"#,
+        ];
+        check_costs(&document, 1000, &lines);
+    }
+}

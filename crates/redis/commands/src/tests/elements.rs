@@ -1,0 +1,255 @@
+//! Reads of elements while some of the changes are not committed.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use aryavarth_keyspace::error::{CommandError, Needs};
+use aryavarth_keyspace::handles::context::Visibility;
+use aryavarth_keyspace::handles::probe::Probe;
+use aryavarth_types::list::End;
+
+use super::client::{Client, run, try_run, with_client, with_log};
+use super::stepped_log::{Commit, SteppedLog, propose};
+
+/// Items of the large list `list`.
+fn items(client: &mut Client<'_>, places: Range<usize>, first: End) -> Vec<String> {
+    texts(
+        client.during(&["LLEN", "list"], |cx, _| Probe(cx).items(b"list", places, first)).unwrap(),
+    )
+}
+
+fn texts(items: Vec<Vec<u8>>) -> Vec<String> {
+    items.into_iter().map(|item| String::from_utf8(item).unwrap()).collect()
+}
+
+/// Compares parts of the list with those of `expected`, in both directions.
+fn check(client: &mut Client<'_>, expected: &[String]) {
+    let length = expected.len();
+    for places in [0..length, 0..3, 0..80, 1..length, 30..35, 10..90, length - 3..length] {
+        let mut part = expected[places.clone()].to_vec();
+        assert_eq!(items(client, places.clone(), End::Left), part);
+        part.reverse();
+        assert_eq!(items(client, places, End::Right), part);
+    }
+}
+
+fn commit(client: &mut Client<'_>) {
+    client.queue().propose_gathered();
+}
+
+#[test]
+fn uncommitted_changes_are_merged_with_committed_elements() {
+    with_client(|client, _| {
+        let mut expected = vec!["x".repeat(9000)];
+        expected.extend((1..100).map(|number| number.to_string()));
+        let mut push = vec!["RPUSH", "list"];
+        push.extend(expected.iter().map(String::as_str));
+        client.run(&push);
+        check(client, &expected);
+        commit(client);
+        check(client, &expected);
+
+        client.run(&["LSET", "list", "50", "replaced"]);
+        expected[50] = "replaced".to_owned();
+        client.run(&["LREM", "list", "1", "60"]);
+        expected.remove(60);
+        client.run(&["LINSERT", "list", "BEFORE", "70", "added"]);
+        expected.insert(69, "added".to_owned());
+        client.run(&["LPOP", "list", "2"]);
+        expected.drain(..2);
+        client.run(&["RPOP", "list"]);
+        expected.pop();
+        check(client, &expected);
+        client.run(&["LPUSH", "list", "first"]);
+        expected.insert(0, "first".to_owned());
+        client.run(&["RPUSH", "list", "last"]);
+        expected.push("last".to_owned());
+        check(client, &expected);
+        commit(client);
+        check(client, &expected);
+    });
+}
+
+/// Compares the items that are found one by one, from each end on, with `expected`.
+fn check_neighbors(client: &mut Client<'_>, expected: &[String]) {
+    for first in [End::Left, End::Right] {
+        let items = client.during(&["LLEN", "list"], |cx, _| Probe(cx).neighbors(b"list", first));
+        let mut items = texts(items.unwrap());
+        if first == End::Right {
+            items.reverse();
+        }
+        assert_eq!(items, expected);
+    }
+}
+
+type Change = (&'static [&'static str], fn(&mut Vec<String>));
+
+/// Changes next to both ends of a list.
+const CHANGES: [Change; 8] = [
+    (&["LPUSH", "list", "first"], |items| items.insert(0, "first".to_owned())),
+    (&["LPOP", "list", "4"], |items| drop(items.drain(..4))),
+    (&["LSET", "list", "0", "left"], |items| items[0] = "left".to_owned()),
+    (&["LREM", "list", "1", "5"], |items| items.retain(|item| item != "5")),
+    (&["RPUSH", "list", "last"], |items| items.push("last".to_owned())),
+    (&["RPOP", "list", "4"], |items| items.truncate(items.len() - 4)),
+    (&["LSET", "list", "-1", "right"], |items| *items.last_mut().unwrap() = "right".to_owned()),
+    (&["LREM", "list", "1", "14"], |items| items.retain(|item| item != "14")),
+];
+
+#[test]
+fn single_elements_are_found_next_to_uncommitted_changes() {
+    let create = |store| SteppedLog::new(store, Commit::Later);
+    with_log(create, |client, log| {
+        let mut expected = vec!["x".repeat(9000)];
+        expected.extend((1..20).map(|number| number.to_string()));
+        let mut push = vec!["RPUSH", "list"];
+        push.extend(expected.iter().map(String::as_str));
+        client.run(&push);
+        log.commit_all(client);
+        for (command, change) in CHANGES {
+            client.run(command);
+            change(&mut expected);
+            // The change is in the open batch, in flight, applied, and complete.
+            check_neighbors(client, &expected);
+            propose(client);
+            check_neighbors(client, &expected);
+            log.apply();
+            check_neighbors(client, &expected);
+            log.complete(client);
+            check_neighbors(client, &expected);
+        }
+        for pop in ["LPOP", "RPOP"].into_iter().cycle() {
+            let item = if pop == "LPOP" { expected.remove(0) } else { expected.pop().unwrap() };
+            assert_eq!(client.run(&[pop, "list"]), format!("${}\r\n{item}\r\n", item.len()));
+            if expected.is_empty() {
+                break;
+            }
+            check_neighbors(client, &expected);
+        }
+        assert_eq!(client.run(&["RPOP", "list"]), "$-1\r\n");
+    });
+}
+
+#[test]
+fn single_items_are_popped_next_to_uncommitted_changes() {
+    let create = |store| SteppedLog::new(store, Commit::Later);
+    with_log(create, |client, log| {
+        let mut expected = vec!["x".repeat(9000)];
+        expected.extend((1..200).map(|number| number.to_string()));
+        let mut push = vec!["RPUSH", "list"];
+        push.extend(expected.iter().map(String::as_str));
+        client.run(&push);
+        // The change is in the open batch, in flight, applied, or complete.
+        for steps in 0..4 {
+            for (command, change) in CHANGES {
+                log.commit_all(client);
+                client.run(command);
+                change(&mut expected);
+                if steps > 0 {
+                    propose(client);
+                }
+                if steps > 1 {
+                    log.apply();
+                }
+                if steps > 2 {
+                    log.complete(client);
+                }
+                for pop in ["LPOP", "RPOP"] {
+                    let left = pop == "LPOP";
+                    let item = if left { expected.remove(0) } else { expected.pop().unwrap() };
+                    let reply = format!("${}\r\n{item}\r\n", item.len());
+                    assert_eq!(client.run(&[pop, "list"]), reply, "{command:?}, {steps}");
+                }
+            }
+        }
+        log.commit_all(client);
+        assert_eq!(items(client, 0..expected.len(), End::Left), expected);
+    });
+}
+
+#[test]
+fn a_missing_element_is_an_error() {
+    with_client(|client, _| {
+        client.run(&["RPUSH", "list", &"x".repeat(9000), "1", "2"]);
+        client.during(&["LRANGE", "list", "0", "-1"], |cx, _| {
+            assert!(Probe(cx).items(b"list", 0..3, End::Left).is_ok());
+            assert!(Probe(cx).items(b"list", 0..4, End::Left).is_err());
+            assert!(Probe(cx).read_names(b"list", 4).is_err());
+        });
+        client.run(&["ZADD", "set", "0", &"x".repeat(9000), "1", "a", "2", "b"]);
+        client.during(&["ZPOPMIN", "set", "4"], |cx, _| {
+            assert_eq!(Probe(cx).count_members(b"set", 0..3).unwrap(), 3);
+            assert!(Probe(cx).count_members(b"set", 0..4).is_err());
+        });
+    });
+}
+
+#[test]
+fn each_member_is_popped_once_while_changes_are_uncommitted() {
+    with_client(|client, _| {
+        let mut members: BTreeSet<String> = (0..200).map(|n| format!("member {n}")).collect();
+        members.insert("x".repeat(9000));
+        // The long one is first, so the set is large from the start.
+        for (number, member) in members.iter().rev().enumerate() {
+            client.run(&["SADD", "set", member]);
+            if number == 100 {
+                commit(client);
+            }
+        }
+        client.run(&["SREM", "set", "member 7", "member 70"]);
+        members.retain(|member| !["member 7", "member 70"].contains(&member.as_str()));
+        while !members.is_empty() {
+            let reply = client.run(&["SPOP", "set"]);
+            let member = reply.lines().nth(1).unwrap();
+            assert!(members.remove(member), "{member}");
+            if members.len().is_multiple_of(20) {
+                commit(client);
+            }
+        }
+        assert_eq!(client.run(&["SPOP", "set"]), "$-1\r\n");
+    });
+}
+
+#[test]
+fn many_random_elements_are_read_on_another_thread() {
+    with_client(|client, _| {
+        let members: Vec<String> = (0..30_000).map(|number| format!("member {number}")).collect();
+        for some in members.chunks(4000) {
+            let mut add = vec!["SADD", "set"];
+            add.extend(some.iter().map(String::as_str));
+            client.run(&add);
+        }
+        commit(client);
+        // Up to half of the members are drawn, and more are found by rank.
+        for (count, is_long) in [("10000", false), ("10001", true), ("20000", true)] {
+            let has_moved = client.during(&["SRANDMEMBER", "set", count], |cx, args| {
+                let result = try_run(cx, args);
+                let reply = result.clone().unwrap_or_default();
+                assert_eq!(reply.starts_with(&format!("*{count}\r\n")), !is_long);
+                matches!(result, Err(CommandError::Again(Needs::OtherThread)))
+            });
+            assert_eq!(has_moved, is_long);
+        }
+    });
+}
+
+#[test]
+fn the_root_is_read_again_if_it_has_uncommitted_changes() {
+    with_client(|client, _| {
+        // This command sees only committed values until it finds the root of a large collection.
+        let is_member = |client: &mut Client<'_>| {
+            client.during(&["SISMEMBER", "set", "a"], |cx, args| {
+                Probe(cx).call().visibility = Visibility::Committed;
+                run(cx, args)
+            })
+        };
+        client.run(&["SADD", "set", &"x".repeat(9000), "a"]);
+        commit(client);
+        assert_eq!(is_member(client), ":1\r\n");
+        // The queue remains locked.
+        client.run(&["DEL", "set"]);
+        assert_eq!(is_member(client), ":0\r\n");
+        commit(client);
+        assert_eq!(is_member(client), ":0\r\n");
+    });
+}

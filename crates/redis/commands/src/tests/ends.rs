@@ -1,0 +1,142 @@
+//! Pops and appends rely on what the write queue has cached about the ends of a collection. These
+//! tests compare them with models while other commands change the same ends.
+
+use std::collections::VecDeque;
+
+use super::client::Client;
+use aryavarth_types::stream::{BlockSize, Precision, Stream, StreamId, Threshold, Trim};
+use fastrand::Rng;
+
+use super::stepped_log::{Modeled, compare};
+
+fn bulk(text: &str) -> String {
+    format!("${}\r\n{text}\r\n", text.len())
+}
+
+/// The items of the list `l`, which are all different.
+#[derive(Clone)]
+struct Queue(VecDeque<String>);
+
+impl Queue {
+    fn change_once(&mut self, client: &mut Client<'_>, random: &mut Rng) {
+        let (items, new) = (&mut self.0, random.u64(..).to_string());
+        let is_left = random.bool();
+        let outermost = if is_left { 0 } else { items.len() - 1 };
+        match random.u8(..20) {
+            // The list must not become empty: it would be small afterwards.
+            0..11 if items.len() > 2 => {
+                let popped = client.run(&[if is_left { "LPOP" } else { "RPOP" }, "l"]);
+                assert_eq!(popped, bulk(&items.remove(outermost).unwrap()));
+            }
+            11 if items.len() > 2 => {
+                let removed = items.remove(random.usize(..items.len())).unwrap();
+                assert_eq!(client.run(&["LREM", "l", "1", &removed]), ":1\r\n");
+            }
+            12 => {
+                client.run(&["LSET", "l", &outermost.to_string(), &new]);
+                items[outermost] = new;
+            }
+            13 | 14 => {
+                let side = if random.bool() { "BEFORE" } else { "AFTER" };
+                client.run(&["LINSERT", "l", side, &items[outermost], &new]);
+                items.insert(outermost + usize::from(side == "AFTER"), new);
+            }
+            _ => {
+                client.run(&[if is_left { "LPUSH" } else { "RPUSH" }, "l", &new]);
+                items.insert(if is_left { 0 } else { items.len() }, new);
+            }
+        }
+    }
+}
+
+impl Modeled for Queue {
+    fn create(client: &mut Client<'_>) -> Queue {
+        let long = "x".repeat(9000);
+        client.run(&["RPUSH", "l", &long, "a", "b"]);
+        Queue([long, "a".to_owned(), "b".to_owned()].into())
+    }
+
+    /// Several, as a rollback drops the cache.
+    fn change(&mut self, client: &mut Client<'_>, random: &mut Rng) {
+        (0..3).for_each(|_| self.change_once(client, random));
+    }
+
+    fn check(&self, client: &mut Client<'_>) {
+        let items: String = self.0.iter().map(|item| bulk(item)).collect();
+        assert_eq!(
+            client.run(&["LRANGE", "l", "0", "-1"]),
+            format!("*{}\r\n{items}", self.0.len())
+        );
+    }
+}
+
+#[test]
+fn the_outermost_item_is_popped_beside_inserted_ones() {
+    compare::<Queue>();
+}
+
+/// The stream `s` as one value.
+#[derive(Clone, Default)]
+struct Capped(Stream<'static>);
+
+impl Capped {
+    fn add(&mut self, client: &mut Client<'_>, length: usize, trim: Trim) {
+        let (id, value) = (StreamId::new(self.0.last_id.millis + 1, 0), "x".repeat(length));
+        let (name, threshold) = match trim.threshold {
+            Threshold::Length(length) => ("MAXLEN", length.to_string()),
+            Threshold::Id(id) => ("MINID", id.to_string()),
+        };
+        let sign = if trim.precision == Precision::Exact { "=" } else { "~" };
+        let added =
+            client.run(&["XADD", "s", name, sign, &threshold, &id.to_string(), "f", &value]);
+        assert_eq!(added, bulk(&id.to_string()));
+        self.0.append(id, &[b"f", value.as_bytes()]);
+        self.0.trim(trim);
+        assert_eq!(client.run(&["XLEN", "s"]), format!(":{}\r\n", self.0.count()));
+    }
+
+    fn ids(&self) -> impl Iterator<Item = u64> {
+        self.0.range(StreamId::MIN, StreamId::MAX).map(|entry| entry.id.millis)
+    }
+}
+
+impl Modeled for Capped {
+    fn create(client: &mut Client<'_>) -> Capped {
+        let mut stream = Capped::default();
+        // Because of this entry, the stream is large.
+        let trim = Trim { threshold: Threshold::Length(1), precision: Precision::Exact };
+        stream.add(client, 5000, trim);
+        stream
+    }
+
+    fn change(&mut self, client: &mut Client<'_>, random: &mut Rng) {
+        let first = self.ids().next();
+        if let Some(first) = first.filter(|_| random.u8(..6) == 0) {
+            assert_eq!(client.run(&["XDEL", "s", &format!("{first}-0")]), ":1\r\n");
+            self.0.delete(StreamId::new(first, 0));
+        }
+        let kept = random.u64(6..14);
+        let threshold = match random.bool() {
+            true => Threshold::Length(kept as usize),
+            false => Threshold::Id(StreamId::new(self.0.last_id.millis.saturating_sub(kept), 0)),
+        };
+        let precision = match random.u8(..5) {
+            0 => Precision::Exact,
+            _ => Precision::Blocks { limit: Some(BlockSize::LARGEST.trim_limit()) },
+        };
+        // A block has about six entries.
+        self.add(client, 600, Trim { threshold, precision });
+    }
+
+    fn check(&self, client: &mut Client<'_>) {
+        let shown = client.run(&["XRANGE", "s", "-", "+"]);
+        let ids = shown.lines().filter_map(|line| line.strip_suffix("-0")?.parse::<u64>().ok());
+        assert_eq!(ids.collect::<Vec<_>>(), self.ids().collect::<Vec<_>>());
+    }
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn a_large_stream_is_trimmed_as_a_small_one() {
+    compare::<Capped>();
+}

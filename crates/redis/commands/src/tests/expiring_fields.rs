@@ -1,0 +1,45 @@
+//! A hash is read while its expired fields are removed.
+
+use aryavarth::WriteBatch;
+use aryavarth_keyspace::Data;
+use aryavarth_keyspace::handles::probe::Probe;
+use aryavarth_resp::{Protocol, Reply};
+use aryavarth_topology::ELEMENTS;
+use aryavarth_types::elements::{ElementRef, Part};
+
+use super::client::with_client;
+
+/// Removes the fields that expire from the store, as the server does while a command reads on
+/// another thread.
+fn remove_expiring(data: &Data) {
+    let mut batch = WriteBatch::new();
+    for key in data.databases().elements().range(..).keys() {
+        let key = key.unwrap();
+        let element = ElementRef { key: &key, value: &[] };
+        if element.is_in(Part::Expiring) || element.is_in(Part::Deadlines) {
+            batch.in_keyspace(ELEMENTS.number).remove(&key);
+        }
+    }
+    assert_eq!(batch.len(), 2);
+    data.store_for_tests().write_unsynced(&batch).unwrap();
+}
+
+#[test]
+fn fields_may_be_removed_while_a_hash_is_read() {
+    with_client(|client, _| {
+        client.run(&["HSET", "hash", "a", &"x".repeat(9000)]);
+        client.run(&["HSETEX", "hash", "EX", "1000", "FIELDS", "1", "b", "1"]);
+        client.during(&["HKEYS", "hash"], |cx, args| {
+            Probe(cx).queue().propose_gathered();
+            let (mut bytes, data) = (Vec::new(), Probe(cx).access().data);
+            let header = |reply: &mut Reply<'_>, count| {
+                remove_expiring(data);
+                reply.array(count);
+            };
+            let show = |reply: &mut Reply<'_>, name: &[u8], _: &[u8]| reply.bulk(name);
+            let mut reply = Reply::new(&mut bytes, Protocol::Two);
+            cx.hash(&args[1]).show(&mut reply, header, show).unwrap();
+            assert_eq!(bytes, b"*2\r\n$1\r\na\r\n$1\r\nb\r\n");
+        });
+    });
+}

@@ -1,0 +1,46 @@
+//! The positions of the items of large lists.
+
+use aryavarth_keyspace::handles::probe::Probe;
+use aryavarth_types::list::End;
+
+use super::client::{Client, try_run, with_client};
+
+/// The positions of the first and the last item of the large list `list`.
+fn positions(client: &mut Client<'_>) -> [u64; 2] {
+    client.during(&["LRANGE", "list", "0", "-1"], |cx, _| {
+        [End::Left, End::Right].map(|end| Probe(cx).position(b"list", end).unwrap())
+    })
+}
+
+#[test]
+fn a_list_whose_items_are_missing_stays() {
+    with_client(|client, _| {
+        client.run(&["RPUSH", "list", &"x".repeat(9000), "1"]);
+        client.during(&["LTRIM", "list", "0", "-1"], |cx, _| {
+            Probe(cx).lose_items(b"list", 2).unwrap();
+        });
+        let popped = client.during(&["LPOP", "list"], try_run);
+        assert!(popped.is_err());
+        assert_eq!(client.run(&["EXISTS", "list"]), ":1\r\n");
+    });
+}
+
+#[test]
+fn positions_of_popped_items_are_used_again() {
+    with_client(|client, _| {
+        client.run(&["RPUSH", "list", &"x".repeat(9000), "1", "2", "3"]);
+        let before = positions(client);
+        for _ in 0..3 {
+            client.run(&["RPOP", "list"]);
+            client.run(&["RPUSH", "list", "3"]);
+            client.run(&["LPOP", "list", "2"]);
+            client.run(&["LPUSH", "list", "1", "0"]);
+            client.run(&["LINSERT", "list", "AFTER", "3", "4"]);
+            assert_eq!(client.run(&["RPOP", "list", "2"]), "*2\r\n$1\r\n4\r\n$1\r\n3\r\n");
+            client.run(&["RPUSH", "list", "3"]);
+        }
+        assert_eq!(positions(client), before);
+        let items = client.run(&["LRANGE", "list", "0", "-1"]);
+        assert_eq!(items, "*4\r\n$1\r\n0\r\n$1\r\n1\r\n$1\r\n2\r\n$1\r\n3\r\n");
+    });
+}

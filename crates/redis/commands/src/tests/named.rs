@@ -1,0 +1,67 @@
+//! Commands that name an element once write the same as those that name it twice, which compare two
+//! collections.
+
+use aryavarth_keyspace::handles::probe::Probe;
+
+use super::client::{Client, with_client};
+
+/// Length of the part of a key that identifies its collection.
+const ID: usize = 12;
+
+/// Commands without their keys, and the number of records that each of them changes.
+const CHANGES: &[(&[&str], usize)] = &[
+    (&["SADD", "a"], 0),
+    (&["SADD", "new"], 1),
+    (&["SREM", "a"], 1),
+    (&["SREM", "missing"], 0),
+    (&["HSET", "a", "1"], 0),
+    (&["HSET", "a", "long value"], 1),
+    (&["HSET", "new", "1"], 1),
+    (&["HSET", "brief", "1"], 3),
+    (&["HDEL", "b"], 1),
+    (&["HDEL", "missing"], 0),
+    (&["ZADD", "1", "a"], 0),
+    (&["ZADD", "5", "a"], 2),
+    (&["ZADD", "-5", "a"], 3),
+    (&["ZADD", "3", "new"], 2),
+    (&["ZREM", "b"], 2),
+    (&["ZREM", "missing"], 0),
+];
+
+/// Runs a command. Returns its reply, and the keys and effects of its changes.
+fn run(client: &mut Client<'_>, words: &[&str]) -> (String, Vec<(Vec<u8>, String)>) {
+    let reply = client.run(words);
+    let changes = client.during(&["EXISTS"], |cx, _| {
+        let mut changes = Vec::new();
+        Probe(cx).queue().each_uncommitted(|operation| {
+            let key = operation.key.get(ID..).unwrap_or_default().to_vec();
+            changes.push((key, format!("{:?}", operation.effect)));
+        });
+        Probe(cx).queue().propose_gathered();
+        changes
+    });
+    (reply, changes)
+}
+
+#[test]
+fn one_name_changes_the_same_records_as_several() {
+    with_client(|client, _| {
+        let long = "x".repeat(9000);
+        for number in 1..=2 {
+            let [set, hash, sorted] = ["S", "H", "Z"].map(|kind| format!("{kind}{number}"));
+            run(client, &["SADD", &set, &long, "a", "b"]);
+            run(client, &["HSET", &hash, "long", &long, "a", "1", "b", "2", "brief", "3"]);
+            run(client, &["HEXPIREAT", &hash, "9999999999", "FIELDS", "1", "brief"]);
+            run(client, &["ZADD", &sorted, "0", &long, "1", "a", "2", "b"]);
+        }
+        for (words, count) in CHANGES {
+            let (command, arguments) = words.split_first().unwrap();
+            let [first, second] = [1, 2].map(|number| format!("{}{number}", &command[..1]));
+            let (first, second) = ([*command, first.as_str()], [*command, second.as_str()]);
+            let once = run(client, &[&first[..], arguments].concat());
+            let twice = run(client, &[&second[..], arguments, arguments].concat());
+            assert_eq!(once, twice, "{words:?}");
+            assert_eq!(once.1.len(), *count, "{words:?}");
+        }
+    });
+}

@@ -1,0 +1,183 @@
+//! A large stream stores its blocks in pieces. They must add up to the blocks of a small stream,
+//! and a command must write few of them.
+
+use aryavarth_keyspace::handles::stream::{EntryRange, Needed};
+use aryavarth_types::stream::{Precision, Stream, StreamId, Threshold, Trim};
+use aryavarth_types::types::Collection;
+use fastrand::Rng;
+
+use super::client::{Client, with_client};
+use super::stepped_log::{Modeled, compare, propose};
+
+fn run(client: &mut Client<'_>, command: &str) -> String {
+    client.run(&command.split(' ').collect::<Vec<_>>())
+}
+
+fn id(millis: u64) -> StreamId {
+    StreamId::new(millis, 0)
+}
+
+fn ids(reply: &str) -> Vec<StreamId> {
+    reply.lines().filter_map(|line| line.strip_suffix("-0")?.parse().ok()).map(id).collect()
+}
+
+fn encoded(stream: &Stream<'static>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    stream.encode(&mut bytes);
+    bytes
+}
+
+/// The stream `s` as one value.
+#[derive(Clone, Default)]
+struct Whole(Stream<'static>);
+
+impl Whole {
+    fn add(&mut self, client: &mut Client<'_>, options: &str, name: &str, length: usize) {
+        let (id, value) = (id(self.0.last_id.millis + 1), "x".repeat(length));
+        run(client, &format!("XADD s{options} {id} {name} {value}"));
+        self.0.append(id, &[name.as_bytes(), value.as_bytes()]);
+    }
+
+    fn recent(&self, random: &mut Rng) -> StreamId {
+        let age = if random.bool() { random.u64(..3) } else { random.u64(..50) };
+        id(self.0.last_id.millis.saturating_sub(age))
+    }
+
+    fn random_trim(&self, random: &mut Rng) -> (Trim, String) {
+        let kept = if random.u8(..20) == 0 { random.u64(..4) } else { random.u64(30..50) };
+        let (precision, sign, policy) = match random.u8(..5) {
+            0 => (Precision::Exact, "=", " DELREF"),
+            1 | 2 => (Precision::Exact, "=", ""),
+            _ => (Precision::Blocks { limit: None }, "~", ""),
+        };
+        let first = id((self.0.last_id.millis + 2).saturating_sub(kept));
+        let (threshold, options) = match random.bool() {
+            true => (Threshold::Length(kept as usize), format!(" MAXLEN {sign} {kept}{policy}")),
+            false => (Threshold::Id(first), format!(" MINID {sign} {first}{policy}")),
+        };
+        (Trim { threshold, precision }, options)
+    }
+}
+
+impl Modeled for Whole {
+    fn create(client: &mut Client<'_>) -> Whole {
+        let mut stream = Whole::default();
+        (0..50).for_each(|_| stream.add(client, "", "f", 100));
+        stream
+    }
+
+    fn change(&mut self, client: &mut Client<'_>, random: &mut Rng) {
+        let (trim, options) = self.random_trim(random);
+        let (name, length) = (if random.u8(..4) == 0 { "g" } else { "f" }, random.usize(1..400));
+        match random.u8(..10) {
+            0 | 1 => {
+                let (one, other) = (self.recent(random), self.recent(random));
+                let deleted = u8::from(self.0.delete(one)) + u8::from(self.0.delete(other));
+                assert_eq!(
+                    run(client, &format!("XDEL s {one} {other}")),
+                    format!(":{deleted}\r\n")
+                );
+            }
+            2 => {
+                let trimmed = run(client, &format!("XTRIM s{options}"));
+                assert_eq!(trimmed, format!(":{}\r\n", self.0.trim(trim)));
+            }
+            3..6 => {
+                self.add(client, &options, name, length);
+                self.0.trim(trim);
+            }
+            _ => self.add(client, "", name, length),
+        }
+        let (one, other, count) = (self.recent(random), self.recent(random), random.usize(1..6));
+        let (name, expected): (_, Vec<_>) = match one <= other {
+            true => ("XRANGE", self.0.range(one, other).take(count).collect()),
+            false => ("XREVRANGE", self.0.range_back(other, one).take(count).collect()),
+        };
+        let found = ids(&run(client, &format!("{name} s {one} {other} COUNT {count}")));
+        assert_eq!(found, expected.iter().map(|entry| entry.id).collect::<Vec<_>>());
+    }
+
+    fn check(&self, client: &mut Client<'_>) {
+        let all = [Needed::Range(EntryRange::starting_at(StreamId::MIN, usize::MAX))];
+        let joined = |stream: &Stream<'_>| {
+            let mut stream = stream.clone().into_owned();
+            stream.join_pieces().unwrap();
+            (stream.count(), stream.block_count(), encoded(&stream))
+        };
+        let found = client.during(&["XLEN", "s"], |cx, _| cx.stream(b"s").view(&all, joined));
+        assert_eq!(found.unwrap(), Some((self.0.count(), self.0.block_count(), encoded(&self.0))));
+    }
+}
+
+#[test]
+fn pieces_add_up_to_the_blocks_of_a_small_stream() {
+    with_client(|client, _| {
+        let (mut random, mut model) = (Rng::with_seed(1), Whole::create(client));
+        for _ in 0..1500 {
+            model.change(client, &mut random);
+            model.check(client);
+            propose(client);
+        }
+    });
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn pieces_add_up_while_batches_fail() {
+    compare::<Whole>();
+}
+
+#[test]
+fn ids_of_deleted_pieces_can_be_used_again() {
+    with_client(|client, _| {
+        let value = "x".repeat(300);
+        run(client, &format!("XADD s 1 f {}", "x".repeat(5000)));
+        for _ in 0..2 {
+            run(client, &format!("XADD s * f {value}"));
+        }
+        run(client, "XTRIM s MAXLEN 1");
+        run(client, "XTRIM s MAXLEN 0");
+        run(client, "XSETID s 1");
+        for millis in 2..=6 {
+            run(client, &format!("XADD s {millis} f {value}"));
+        }
+        for command in ["XDEL s 4 5 6", "XSETID s 6 MAXDELETEDID 1", "XSETID s 3"] {
+            run(client, command);
+        }
+        run(client, &format!("XADD s MINID 3 4 f {value}"));
+        run(client, &format!("XADD s 5 f {value}"));
+        assert_eq!(ids(&run(client, "XRANGE s - +")), [3, 4, 5].map(id));
+    });
+}
+
+#[test]
+fn a_change_of_one_entry_writes_at_most_a_kibibyte() {
+    const ROUNDS: u64 = 100;
+    for length in [1, 30, 100, 250] {
+        with_client(|client, _| {
+            let value = "x".repeat(length);
+            for millis in 1..=5 * ROUNDS {
+                run(client, &format!("XADD s {millis} body {value}"));
+            }
+            run(client, "XGROUP CREATE s g 0");
+            let mut measure = |command: &dyn Fn(u64) -> String| {
+                let written = (1..=ROUNDS).map(|round| {
+                    propose(client);
+                    run(client, &command(round));
+                    client.queue().gathered().1
+                });
+                let mean = written.sum::<u64>() / ROUNDS;
+                assert!((1..=1024).contains(&mean), "{mean} bytes for {}", command(1));
+            };
+            measure(&|_| format!("XADD s * body {value}"));
+            measure(&|_| "XREADGROUP GROUP g c COUNT 1 STREAMS s >".to_owned());
+            measure(&|round| format!("XCLAIM s g other 0 {round}"));
+            measure(&|round| format!("XACK s g {round}"));
+            measure(&|round| format!("XDEL s {}", 5 * round));
+            measure(&|round| format!("XADD s MINID {round} * body {value}"));
+            measure(&|_| format!("XADD s MAXLEN 520 * body {value}"));
+            measure(&|round| format!("XTRIM s MAXLEN {}", 520 - round));
+            measure(&|_| format!("XADD s MAXLEN ~ 420 * body {value}"));
+        });
+    }
+}

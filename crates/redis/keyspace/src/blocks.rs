@@ -1,0 +1,274 @@
+//! The elements of one collection in its [blocks](aryavarth_types::blocks): one version of the store,
+//! with the uncommitted records on top.
+//!
+//! | file | idea |
+//! |---|---|
+//! | this one | finds the record of an element |
+//! | [`change`], [`recent`] | adds, replaces and removes an element |
+//! | [`scan`], [`stretch`] | copies the elements of a range |
+//! | [`ranks`] | counts elements, and finds them by rank or by chance |
+//!
+//! The version may contain some of the uncommitted batches. No result depends on which: a record that
+//! none of them changes has the same elements in all versions, and no other record begins among these.
+
+mod change;
+mod ranks;
+mod recent;
+mod scan;
+mod stretch;
+#[cfg(test)]
+mod tests;
+
+use std::cell::{Cell, RefCell};
+
+use aryavarth::{Indexed, Keyspace, OrderedView, Snapshot, Waiting, with_longest_record};
+use aryavarth_base::containment::uncontained;
+use aryavarth_types::blocks::Block;
+use aryavarth_types::elements::{part_prefix, suffix};
+use aryavarth_write_path::{BatchId, ChangedRecord, ChangedRecords};
+
+pub use self::change::{Change, Editor};
+use self::recent::Recent;
+pub use self::stretch::{Copied, Stretch};
+
+#[derive(Debug)]
+pub enum Unreadable {
+    /// In a box, because moving a large `Result` takes time.
+    Store(Box<aryavarth::Error>),
+    Malformed,
+}
+
+impl From<aryavarth::Error> for Unreadable {
+    #[cold]
+    fn from(error: aryavarth::Error) -> Unreadable {
+        Unreadable::Store(Box::new(error))
+    }
+}
+
+pub type Result<T> = std::result::Result<T, Unreadable>;
+
+/// A range of keys. The second one is excluded.
+pub type Keys<'k> = (&'k [u8], &'k [u8]);
+
+/// The committed records of all collections.
+pub struct Committed<'s> {
+    pub keyspace: &'s Keyspace,
+    /// `None` for the newest records.
+    pub snapshot: Option<Snapshot>,
+    pub waiting: Waiting,
+    /// The length of the longest record that may be read, in bytes.
+    pub longest: usize,
+}
+
+impl Committed<'_> {
+    /// The newest records, for a thread that may wait.
+    pub fn of(keyspace: &Keyspace) -> Committed<'_> {
+        Committed { keyspace, snapshot: None, waiting: Waiting::Allowed, longest: usize::MAX }
+    }
+
+    /// Calls `read`, perhaps more than once. Also returns the batch on which its result depends.
+    #[inline]
+    pub fn read<T>(
+        &self,
+        changed: Option<ChangedRecords<'_>>,
+        read: impl FnMut(&Blocks<'_>) -> Result<T>,
+    ) -> Result<(T, Option<BatchId>)> {
+        self.read_for(None, changed, read)
+    }
+
+    /// As [`read`](Committed::read), for a command that may then change elements with `editor`.
+    #[inline]
+    pub fn read_for<T>(
+        &self,
+        editor: Option<&Editor>,
+        changed: Option<ChangedRecords<'_>>,
+        mut read: impl FnMut(&Blocks<'_>) -> Result<T>,
+    ) -> Result<(T, Option<BatchId>)> {
+        let mut result = None;
+        let batch = self.visit(editor.map(|it| &it.recent), changed, &mut |blocks| {
+            read(blocks).map(|it| result = Some(it))
+        });
+        // A device that fails during a read may have given wrong bytes.
+        let batch = batch.inspect_err(|_| editor.into_iter().for_each(Editor::forget))?;
+        Ok((result.ok_or(Unreadable::Malformed)?, batch))
+    }
+
+    fn visit(
+        &self,
+        recent: Option<&RefCell<Recent>>,
+        changed: Option<ChangedRecords<'_>>,
+        visit: &mut dyn FnMut(&Blocks<'_>) -> Result<()>,
+    ) -> Result<Option<BatchId>> {
+        let keyspace = self.keyspace;
+        let read = |view: &OrderedView<'_>| {
+            let depends = Cell::new(changed.and_then(ChangedRecords::newest));
+            let blocks = Blocks { keyspace, view, changed, depends, recent };
+            match visit(&blocks) {
+                // The store tries again if compaction has just removed a file.
+                Err(Unreadable::Store(error)) => Err(*error),
+                visited => Ok(visited.map(|()| blocks.depends.get())),
+            }
+        };
+        uncontained(|| match &self.snapshot {
+            None => with_longest_record(self.longest, || {
+                self.waiting.during(|| keyspace.in_order(read))
+            }),
+            Some(snapshot) => snapshot.in_order(keyspace, read),
+        })?
+    }
+}
+
+pub struct Blocks<'b> {
+    keyspace: &'b Keyspace,
+    view: &'b OrderedView<'b>,
+    changed: Option<ChangedRecords<'b>>,
+    depends: Cell<Option<BatchId>>,
+    recent: Option<&'b RefCell<Recent>>,
+}
+
+#[derive(Clone, Copy)]
+enum Record<'b> {
+    Changed(ChangedRecord<'b>),
+    Stored(Indexed),
+}
+
+impl Record<'_> {
+    fn is_block(&self) -> bool {
+        match self {
+            Record::Changed(record) => record.is_block,
+            Record::Stored(record) => record.is_block(),
+        }
+    }
+
+    fn elements(&self) -> u64 {
+        match self {
+            Record::Changed(record) => record.elements,
+            Record::Stored(record) => record.elements(),
+        }
+    }
+}
+
+/// Where an element belongs.
+enum Home<'b> {
+    /// It is this record.
+    Single(Record<'b>),
+    /// It is in this block, or missing.
+    Block(Record<'b>),
+    /// It is missing. This block would have had it, but was removed.
+    Removed(Indexed),
+    /// It is missing, and follows this record: a single element, or a record of an earlier part.
+    Behind(Option<Record<'b>>),
+}
+
+fn parse(bytes: &[u8]) -> Result<Block<'_>> {
+    Block::parse(bytes).ok_or(Unreadable::Malformed)
+}
+
+/// Whether a record is a block with an element at `key` or behind it.
+fn reaches(record: &ChangedRecord<'_>, key: &[u8]) -> bool {
+    record.is_block && parse(record.value).is_ok_and(|it| it.rank(suffix(key)) < it.count())
+}
+
+impl<'b> Blocks<'b> {
+    /// Passes the key and the value of a record to `take`. It may be called twice; the last result counts.
+    #[inline]
+    fn content<T>(
+        &self,
+        record: &Record<'_>,
+        mut take: impl FnMut(&[u8], &[u8]) -> Result<T>,
+    ) -> Result<T> {
+        match record {
+            Record::Changed(record) => take(record.key, record.value),
+            Record::Stored(record) => self.view.content(record, take)?,
+        }
+    }
+
+    #[inline]
+    fn remember(&self, key: &[u8], block: &[u8], sought: &[u8]) {
+        self.recent.inspect(|recent| recent.borrow_mut().set(key, block, sought));
+    }
+
+    /// Whether an uncommitted change replaces or removes a record.
+    #[inline]
+    fn is_outdated(&self, record: &Indexed) -> Result<bool> {
+        let Some(changed) = self.changed else { return Ok(false) };
+        Ok(self.view.with_key(record, |key| changed.contains(key))?)
+    }
+
+    /// Finds the home of an element. Passes no removed records, however many precede it.
+    fn locate(&self, key: &[u8]) -> Result<Home<'b>> {
+        let part = part_prefix(key);
+        let changed =
+            self.changed.and_then(|it| it.floor(key)).filter(|it| it.key.starts_with(part));
+        let in_changed = |record: ChangedRecord<'b>| match record.is_block {
+            true => Home::Block(Record::Changed(record)),
+            false if record.key == key => Home::Single(Record::Changed(record)),
+            false => Home::Behind(Some(Record::Changed(record))),
+        };
+        if let Some(record) = changed.filter(|it| it.key == key || reaches(it, key)) {
+            return Ok(in_changed(record));
+        }
+        let Some((stored, is_equal)) = self.view.floor(key)? else {
+            return Ok(changed.map_or(Home::Behind(None), in_changed));
+        };
+        if let Some(record) = changed
+            && self.view.compare(&stored, record.key)?.is_le()
+        {
+            return Ok(in_changed(record));
+        }
+        let record = Record::Stored(stored);
+        if !stored.is_block_in(part) {
+            let exists = is_equal && !self.changed.is_some_and(|it| it.is_removed(key));
+            return Ok(if exists { Home::Single(record) } else { Home::Behind(Some(record)) });
+        }
+        Ok(match changed {
+            _ if !self.changed.is_some_and(ChangedRecords::has_removed)
+                || !self.is_outdated(&stored)? =>
+            {
+                Home::Block(record)
+            }
+            // The two blocks were merged.
+            Some(before) if self.view.with_key(&stored, |key| reaches(&before, key))? => {
+                in_changed(before)
+            }
+            _ => Home::Removed(stored),
+        })
+    }
+
+    /// Passes the value of an element to `take`, if it exists. It may be called twice.
+    pub fn get(&self, key: &[u8], take: &mut dyn FnMut(&[u8])) -> Result<bool> {
+        let (Home::Single(record) | Home::Block(record)) = self.locate(key)? else {
+            return Ok(false);
+        };
+        let (exists, is_within) = self.content(&record, |own, value| {
+            if !record.is_block() {
+                take(value);
+                return Ok((true, true));
+            }
+            let block = parse(value)?;
+            self.remember(own, value, key);
+            let found = block.search(suffix(key)).map(|at| take(block.get(at).value));
+            Ok((found.is_ok(), found != Err(block.count())))
+        })?;
+        if is_within && matches!(record, Record::Stored(_)) {
+            self.depends.set(None);
+        }
+        Ok(exists)
+    }
+
+    /// The block that begins before `key`, if it may have elements from there on.
+    fn block_across(&self, key: &[u8]) -> Result<Option<Record<'b>>> {
+        if suffix(key).is_empty() || !aryavarth_types::blocks::are_in_part_of(key) {
+            return Ok(None);
+        }
+        let Home::Block(record) = self.locate(key)? else { return Ok(None) };
+        Ok(self.is_before(&record, key)?.then_some(record))
+    }
+
+    fn is_before(&self, record: &Record<'_>, key: &[u8]) -> Result<bool> {
+        Ok(match record {
+            Record::Changed(record) => record.key < key,
+            Record::Stored(record) => self.view.compare(record, key)?.is_lt(),
+        })
+    }
+}

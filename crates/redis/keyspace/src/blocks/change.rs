@@ -1,0 +1,188 @@
+//! Adds, replaces and removes an element: stages the records that this changes.
+
+use std::cell::RefCell;
+
+use aryavarth::{Effect, RangeEnd, Waiting};
+use aryavarth_types::blocks::{self, Arrival, Block, Edit, Filling, Item};
+use aryavarth_types::elements::{CollectionId, part_prefix, suffix};
+use aryavarth_write_path::State;
+
+use super::{Blocks, Committed, Home, Recent, Record, Result, Unreadable, parse};
+
+/// What happens to an element.
+#[derive(Clone, Copy, Debug)]
+pub enum Change<'v> {
+    Add(&'v [u8], Arrival),
+    Replace(&'v [u8]),
+    Remove,
+}
+
+impl<'v> Change<'v> {
+    pub fn value(self) -> Option<&'v [u8]> {
+        match self {
+            Change::Add(value, _) | Change::Replace(value) => Some(value),
+            Change::Remove => None,
+        }
+    }
+
+    /// `None` unless it sets an element that goes into a block.
+    fn item(self, key: &'v [u8]) -> Option<Item<'v>> {
+        let arrival = if let Change::Add(_, arrival) = self { arrival } else { Arrival::NONE };
+        let short = self.value().filter(|value| blocks::accept(key, value));
+        short.map(|value| Item { suffix: suffix(key), value, arrival })
+    }
+}
+
+/// What remains to do after the records of an [`Edit`].
+enum Rest {
+    Nothing,
+    /// The element is a record of its own.
+    Single,
+    Merge,
+}
+
+/// What the changes of a command share.
+#[derive(Default)]
+pub struct Editor {
+    edit: Edit,
+    pub(super) recent: RefCell<Recent>,
+}
+
+impl Editor {
+    /// Called before each command, and after its changes were taken back.
+    #[inline]
+    pub fn forget(&self) {
+        self.recent.borrow_mut().clear();
+    }
+
+    /// Stages the records of the edit, which has changed the element with this key.
+    fn stage(&mut self, state: &mut State, key: &[u8]) {
+        let (records, recent) = (self.edit.records(), self.recent.get_mut());
+        records.operations().for_each(|it| state.stage_record(it.key, it.effect));
+        if recent.is_in_part_of(key) {
+            match records.operations().next().map(|it| (it.key, it.effect)) {
+                Some((own, Effect::Set { value, .. })) => recent.set(own, value, &[]),
+                _ => recent.clear(),
+            }
+        }
+    }
+}
+
+impl Committed<'_> {
+    /// Adds a change of the element with this key to the open batch.
+    pub fn stage(
+        &self,
+        state: &mut State,
+        (id, key): (CollectionId, &[u8]),
+        change: Change<'_>,
+        editor: &mut Editor,
+    ) -> Result<()> {
+        // A new single element may divide a block.
+        let may_meet_block = match change {
+            Change::Add(..) => blocks::are_in_part_of(key),
+            Change::Replace(_) | Change::Remove => blocks::may_contain(key),
+        };
+        let mut rest = Rest::Single;
+        if may_meet_block {
+            let edit = &mut editor.edit;
+            rest = match editor.recent.get_mut().home_of(key) {
+                Some(block) => change_block(block, key, change, edit)?,
+                None => self.read(state.changed_records(id), |it| it.change(key, change, edit))?.0,
+            };
+            editor.stage(state, key);
+        }
+        match rest {
+            Rest::Nothing => {}
+            // A neighbour that cannot be read must not prevent the removal.
+            Rest::Merge => {
+                if self
+                    .read(state.changed_records(id), |it| it.merge(key, &mut editor.edit))
+                    .is_ok()
+                {
+                    editor.stage(state, key);
+                }
+            }
+            Rest::Single => {
+                if self.waiting == Waiting::Refused {
+                    // The store will compare the key with these records when it applies the change.
+                    self.keyspace.reader().request(key);
+                }
+                state.stage_element(key, change.value());
+            }
+        }
+        Ok(())
+    }
+}
+
+fn change_block(
+    block: (&[u8], Block<'_>),
+    key: &[u8],
+    change: Change<'_>,
+    edit: &mut Edit,
+) -> Result<Rest> {
+    edit.clear();
+    let rest = match (change, change.item(key)) {
+        (Change::Remove, _) => edit
+            .remove(block, suffix(key))
+            .map(|left| if left == Filling::Low { Rest::Merge } else { Rest::Nothing }),
+        (_, Some(item)) => edit.set(block, item).map(|()| Rest::Nothing),
+        (_, None) => edit.divide(block, suffix(key)).map(|()| Rest::Single),
+    };
+    rest.ok_or(Unreadable::Malformed)
+}
+
+impl<'b> Blocks<'b> {
+    fn change(&self, key: &[u8], change: Change<'_>, edit: &mut Edit) -> Result<Rest> {
+        edit.clear();
+        match (self.locate(key)?, change.item(key)) {
+            (Home::Block(record), _) => {
+                return self.content(&record, |own, bytes| {
+                    change_block((own, parse(bytes)?), key, change, edit)
+                });
+            }
+            (Home::Single(_), _) => return Ok(Rest::Single),
+            (_, None) if change.value().is_some() => return Ok(Rest::Single),
+            (_, None) => {}
+            // The least possible key, so that the block also gets the next smaller elements.
+            (Home::Removed(old), Some(item)) => {
+                edit.create(&self.view.with_key(&old, <[u8]>::to_vec)?, item)
+            }
+            (Home::Behind(before), Some(item)) => {
+                let part = part_prefix(key);
+                let is_first = before.map_or(Ok(true), |record| self.is_before(&record, part))?;
+                edit.create(if is_first { part } else { key }, item);
+            }
+        }
+        Ok(Rest::Nothing)
+    }
+
+    /// Merges the block that has just lost the element with this key and a neighbour, if both are small.
+    fn merge(&self, key: &[u8], edit: &mut Edit) -> Result<()> {
+        edit.clear();
+        let Home::Block(Record::Changed(own)) = self.locate(key)? else { return Ok(()) };
+        let (part, block) = (part_prefix(key), (own.key, parse(own.value)?));
+        let (behind, mut end) = ([own.key, &[0]].concat(), part.to_vec());
+        end[part.len() - 1] += 1;
+        for (keys, from) in
+            [((part, own.key), RangeEnd::End), ((&behind[..], &end[..]), RangeEnd::Start)]
+        {
+            let Some(other) = self.nearest(keys, from)?.filter(Record::is_block) else { continue };
+            // Otherwise it is probably too long, and not worth a read.
+            if edit.records().is_empty() && other.elements() <= 3 * own.elements {
+                self.content(&other, |key, bytes| {
+                    edit.clear();
+                    let other = (key, parse(bytes)?);
+                    let (left, right) = if key < own.key { (other, block) } else { (block, other) };
+                    edit.merge(left, right).ok_or(Unreadable::Malformed)
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The first record of a range from one end on. `None`, too, if many removed ones precede it.
+    fn nearest(&self, keys: super::Keys<'_>, from: RangeEnd) -> Result<Option<Record<'b>>> {
+        const MAX_PASSED: usize = 8;
+        self.records(keys, from)?.take(MAX_PASSED).find_map(Result::transpose).transpose()
+    }
+}

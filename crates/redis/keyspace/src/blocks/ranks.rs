@@ -1,0 +1,146 @@
+//! Counts elements, and finds them by rank or by chance.
+//!
+//! ```text
+//!  store       9   7   8       6      elements of each record; the index has their sums
+//!  changed         8       3   0
+//!  a command   9   8   8   3
+//! ```
+
+use std::ops::Range;
+
+use aryavarth_types::elements::{part_prefix, suffix};
+use aryavarth_write_path::ChangedRecord;
+
+use super::{Blocks, Keys, Record, Result, Unreadable, parse};
+
+/// Lots for a random choice among the elements of a range. Each element has exactly one lot, and
+/// other lots are blank: those of outdated records, and those outside of the range.
+pub struct Lots<'k> {
+    keys: Keys<'k>,
+    /// The ranks in the store, which are the first lots.
+    stored: Range<u64>,
+    pub count: u64,
+}
+
+impl<'b> Blocks<'b> {
+    /// Number of elements in a range.
+    pub fn count(&self, (from, to): Keys<'_>) -> Result<u64> {
+        if from >= to {
+            return Ok(0);
+        }
+        let stored = self.view.elements_before(to)? - self.view.elements_before(from)?;
+        let growth = self.changes((from, to)).map(|it| self.growth(&it)).sum::<Result<i64>>()?;
+        let behind = |key| self.cut(key).map(|cut| cut.map_or(0, |(_, rest)| rest.len() as u64));
+        Ok((stored.saturating_add_signed(growth) + behind(from)?).saturating_sub(behind(to)?))
+    }
+
+    /// The block across `key`, and the numbers of its elements from there on.
+    fn cut(&self, key: &[u8]) -> Result<Option<(Record<'b>, Range<usize>)>> {
+        let Some(record) = self.block_across(key)? else { return Ok(None) };
+        let rest = self
+            .content(&record, |_, bytes| parse(bytes).map(|it| it.rank(suffix(key))..it.count()))?;
+        Ok(Some((record, rest)))
+    }
+
+    fn changes(&self, keys: Keys<'_>) -> impl Iterator<Item = ChangedRecord<'b>> {
+        self.changed.into_iter().flat_map(move |it| it.set_in(keys).chain(it.removed_in(keys)))
+    }
+
+    /// How many more elements a record has than in the store.
+    fn growth(&self, record: &ChangedRecord<'_>) -> Result<i64> {
+        let stored = record.stored(self.view.version(), || {
+            let found = self.view.floor(record.key)?.filter(|(_, is_equal)| *is_equal);
+            Ok::<_, Unreadable>(found.map_or(0, |(stored, _)| stored.elements()))
+        })?;
+        Ok(record.elements as i64 - stored as i64)
+    }
+
+    /// The keys of the elements with these ranks in a range that is not empty, as far as they exist.
+    pub fn keys_at(&self, keys: Keys<'_>, ranks: &[u64]) -> Result<Vec<Vec<u8>>> {
+        let mut changes: Vec<_> = self.changes(keys).collect();
+        changes.sort_by_key(|record| record.key);
+        // The growth before each change, and after all.
+        let mut growth = vec![0];
+        for record in &changes {
+            growth.push(growth[growth.len() - 1] + self.growth(record)?);
+        }
+        let (cut, first) = (self.cut(keys.0)?, self.view.elements_before(keys.0)?);
+        let across = cut.as_ref().map_or(0, |(_, rest)| rest.len() as u64);
+        let mut found = Vec::with_capacity(ranks.len());
+        for rank in ranks {
+            let place = match rank.checked_sub(across) {
+                None => cut.as_ref().map(|(record, rest)| (*record, rest.start + *rank as usize)),
+                Some(rank) => self.find_rank(first.saturating_add(rank), &changes, &growth)?,
+            };
+            found
+                .extend(place.map(|it| self.key_of(it)).transpose()?.filter(|key| **key < *keys.1));
+        }
+        Ok(found)
+    }
+
+    /// The record with an element, and its number there. `rank` also counts the elements that the
+    /// store has before the range.
+    fn find_rank(
+        &self,
+        rank: u64,
+        changes: &[ChangedRecord<'b>],
+        growth: &[i64],
+    ) -> Result<Option<(Record<'b>, usize)>> {
+        let (mut low, mut high) = (0_usize, changes.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            let record = changes[middle];
+            let start =
+                self.view.elements_before(record.key)?.saturating_add_signed(growth[middle]);
+            match rank.checked_sub(start) {
+                None => high = middle,
+                Some(number) if number >= record.elements => low = middle + 1,
+                Some(number) => return Ok(Some((Record::Changed(record), number as usize))),
+            }
+        }
+        let stored = self.view.nth_element(rank.saturating_add_signed(-growth[low]));
+        Ok(stored.map(|(record, number)| (Record::Stored(record), number)))
+    }
+
+    /// The key of the element with this number in a record.
+    fn key_of(&self, (record, number): (Record<'_>, usize)) -> Result<Vec<u8>> {
+        match record {
+            Record::Stored(single) if !single.is_block() => {
+                Ok(self.view.with_key(&single, <[u8]>::to_vec)?)
+            }
+            Record::Changed(single) if !single.is_block => Ok(single.key.to_vec()),
+            _ => self.content(&record, |own, bytes| {
+                let (block, mut key) = (parse(bytes)?, part_prefix(own).to_vec());
+                let element = block.all().nth(number).ok_or(Unreadable::Malformed)?;
+                block.write_suffix(&element, &mut key);
+                Ok(key)
+            }),
+        }
+    }
+
+    pub fn lots<'k>(&self, keys: Keys<'k>) -> Result<Lots<'k>> {
+        let across = self.block_across(keys.0)?.filter(|it| matches!(it, Record::Stored(_)));
+        let first = self.view.elements_before(keys.0)? - across.map_or(0, |it| it.elements());
+        let stored = first..self.view.elements_before(keys.1)?;
+        let changed = self.changed.map_or(0, aryavarth_write_path::ChangedRecords::lots);
+        Ok(Lots { keys, count: stored.end - first + changed, stored })
+    }
+
+    /// The key of the element with this lot. `None` if it is blank.
+    pub fn draw(&self, Lots { keys, stored, .. }: &Lots<'_>, lot: u64) -> Result<Option<Vec<u8>>> {
+        let place = match (stored.start + lot).checked_sub(stored.end) {
+            Some(lot) => self
+                .changed
+                .and_then(|it| it.with_lot(lot))
+                .map(|(it, number)| (Record::Changed(it), number)),
+            None => match self.view.nth_element(stored.start + lot) {
+                Some((it, number)) if !self.is_outdated(&it)? => Some((Record::Stored(it), number)),
+                _ => None,
+            },
+        };
+        Ok(place
+            .map(|it| self.key_of(it))
+            .transpose()?
+            .filter(|key| (keys.0..keys.1).contains(&&key[..])))
+    }
+}

@@ -1,0 +1,164 @@
+//! Copies the elements at one end of a range.
+//!
+//! ```text
+//!  stored      a   c   e   g       read together, as far as they have enough elements
+//!  changed         c'    f         replaces c
+//! ```
+
+use aryavarth::{Indexed, RangeEnd};
+use aryavarth_types::elements::{part_prefix, suffix};
+
+use super::{Blocks, Keys, Record, Result, Stretch, parse};
+
+struct Scan<'s> {
+    keys: Keys<'s>,
+    from: RangeEnd,
+    wanted: usize,
+    stretch: &'s mut Stretch,
+}
+
+impl Scan<'_> {
+    /// Number of elements that the stretch still takes.
+    fn room(&self) -> usize {
+        if self.stretch.is_full() { 0 } else { self.wanted - self.stretch.len() }
+    }
+
+    fn add(&mut self, record: &Record<'_>, key: &[u8], value: &[u8]) -> Result<()> {
+        let (room, stretch) = (self.room(), &mut *self.stretch);
+        if !record.is_block() {
+            stretch.push_single(key, value);
+            return Ok(());
+        }
+        let (block, part, (from, to)) = (parse(value)?, part_prefix(key), self.keys);
+        let low = if key < from { block.rank(suffix(from)) } else { 0 };
+        let high = if to.starts_with(part) { block.rank(suffix(to)) } else { block.count() };
+        let (count, before) = (high.saturating_sub(low).min(room), stretch.mark());
+        let numbers =
+            if self.from == RangeEnd::Start { low..low + count } else { high - count..high };
+        stretch.push_block(part, &block, numbers);
+        if self.from == RangeEnd::End {
+            stretch.reverse_from(before);
+        }
+        Ok(())
+    }
+}
+
+impl<'b> Blocks<'b> {
+    /// Fills `stretch` with up to `wanted` elements, and at least one if the range has any. Returns
+    /// whether further ones may follow.
+    pub fn scan(
+        &self,
+        keys: Keys<'_>,
+        from: RangeEnd,
+        wanted: usize,
+        stretch: &mut Stretch,
+    ) -> Result<bool> {
+        stretch.reset(wanted);
+        if keys.0 >= keys.1 {
+            return Ok(false);
+        }
+
+        let mut scan = Scan { keys, from, wanted, stretch };
+        let copy_across = |scan: &mut Scan<'_>| {
+            self.block_across(keys.0)?.map_or(Ok(()), |it| self.copy(&it, scan))
+        };
+        if from == RangeEnd::Start {
+            copy_across(&mut scan)?;
+        }
+        if scan.room() > 0 {
+            self.copy_records(&mut scan)?;
+        }
+        if from == RangeEnd::End && scan.room() > 0 {
+            copy_across(&mut scan)?;
+        }
+        Ok(scan.room() == 0)
+    }
+
+    fn copy(&self, record: &Record<'_>, scan: &mut Scan<'_>) -> Result<()> {
+        let before = scan.stretch.mark();
+        self.content(record, |key, value| {
+            if record.is_block() {
+                self.remember(key, value, &[]);
+            }
+            scan.stretch.return_to(before);
+            scan.add(record, key, value)
+        })
+    }
+
+    /// Copies from the records that begin within the range.
+    fn copy_records(&self, scan: &mut Scan<'_>) -> Result<()> {
+        let mut records = self.records(scan.keys, scan.from)?.filter_map(Result::transpose);
+        while scan.room() > 0
+            && let Some(first) = records.next().transpose()?
+        {
+            let mut elements = first.elements() as usize;
+            if elements >= scan.room() {
+                self.copy(&first, scan)?;
+                continue;
+            }
+            let mut together = Vec::with_capacity(2 + scan.room() / elements.max(1));
+            together.push(first);
+            while elements < scan.room()
+                && let Some(next) = records.next().transpose()?
+            {
+                elements += next.elements() as usize;
+                together.push(next);
+            }
+            self.copy_together(&together, scan)?;
+        }
+        Ok(())
+    }
+
+    fn copy_together(&self, records: &[Record<'_>], scan: &mut Scan<'_>) -> Result<()> {
+        let stored = records.iter().filter_map(|record| match record {
+            Record::Stored(record) => Some(record),
+            Record::Changed(_) => None,
+        });
+        let mut reader = self.view.read_together(self.keyspace, stored)?;
+        for record in records {
+            let before = scan.stretch.mark();
+            match record {
+                _ if scan.room() == 0 => break,
+                Record::Changed(changed) => scan.add(record, changed.key, changed.value)?,
+                Record::Stored(_) => reader.read_next(|key, value| {
+                    scan.stretch.return_to(before);
+                    scan.add(record, key, value)
+                })??,
+            }
+        }
+        Ok(())
+    }
+
+    /// The records that begin within a range, with `None` for each outdated one of the store.
+    pub(super) fn records<'r>(
+        &'r self,
+        keys: Keys<'r>,
+        from: RangeEnd,
+    ) -> Result<impl Iterator<Item = Result<Option<Record<'b>>>> + 'r> {
+        let (mut stored, mut set) =
+            (self.view.between(keys, from)?.fuse(), self.changed.map(|it| it.set_in(keys)));
+        let (mut next_stored, mut next_set) = (None::<Indexed>, None);
+        let mut step = move || {
+            if next_set.is_none()
+                && let Some(set) = &mut set
+            {
+                next_set = if from == RangeEnd::Start { set.next() } else { set.next_back() };
+            }
+            if next_stored.is_none() {
+                next_stored = stored.next().transpose()?;
+            }
+            let Some(record) = next_stored else {
+                return Ok(next_set.take().map(|it| Some(Record::Changed(it))));
+            };
+            if let Some(changed) = next_set {
+                let order = self.view.compare(&record, changed.key)?;
+                if order.is_eq() || order.is_gt() == (from == RangeEnd::Start) {
+                    return Ok(Some(next_set.take().map(Record::Changed)));
+                }
+            }
+            next_stored = None;
+            Ok(Some((!self.is_outdated(&record)?).then_some(Record::Stored(record))))
+        };
+        Ok(std::iter::from_fn(move || step().transpose()))
+    }
+}

@@ -1,0 +1,186 @@
+//! Copies of elements, in the order of a scan. The bytes of a block are copied at once, and a key is
+//! put together only for a caller that needs it.
+
+use std::ops::Range;
+
+use aryavarth_types::blocks::{Arrival, Block};
+use aryavarth_types::elements::{Element, ElementRef, KEY_OVERHEAD, Part};
+
+/// Bytes after which a stretch is full.
+const MOST_BYTES: usize = 1 << 20;
+/// Bytes of an element for which memory is reserved.
+const USUAL_LENGTH: usize = 72;
+
+#[derive(Debug, Default)]
+pub struct Stretch {
+    bytes: Vec<u8>,
+    spans: Vec<Span>,
+}
+
+/// Places in the bytes. The key consists of `start`, the bytes from `middle` to `value`, and zeros.
+#[derive(Clone, Copy, Debug)]
+struct Span {
+    start: (u32, u32),
+    middle: u32,
+    value: u32,
+    end: u32,
+    zeros: u8,
+    arrival: Arrival,
+}
+
+/// An element of a stretch.
+#[derive(Clone, Copy)]
+pub struct Copied<'s> {
+    bytes: &'s [u8],
+    span: &'s Span,
+}
+
+impl<'s> Copied<'s> {
+    #[inline]
+    fn part(self, (from, to): (u32, u32)) -> &'s [u8] {
+        &self.bytes[from as usize..to as usize]
+    }
+
+    #[inline]
+    pub fn value(self) -> &'s [u8] {
+        self.part((self.span.value, self.span.end))
+    }
+
+    #[inline]
+    pub fn arrival(self) -> Arrival {
+        self.span.arrival
+    }
+
+    /// The bytes of the suffix behind its hash, score or deadline.
+    #[inline]
+    pub fn name(self) -> &'s [u8] {
+        let Span { start: (from, to), middle, value, .. } = *self.span;
+        let skipped = KEY_OVERHEAD.saturating_sub((to - from) as usize);
+        self.part((middle, value)).get(skipped..).unwrap_or_default()
+    }
+
+    /// The element with its key, which may be in `buffer`.
+    #[inline]
+    pub fn with_key(self, buffer: &'s mut Vec<u8>) -> ElementRef<'s> {
+        let (start, middle) =
+            (self.part(self.span.start), self.part((self.span.middle, self.span.value)));
+        let length = start.len() + middle.len() + usize::from(self.span.zeros);
+        buffer.clear();
+        buffer.reserve(length + 1);
+        buffer.extend_from_slice(start);
+        buffer.extend_from_slice(middle);
+        buffer.resize(length, 0);
+        ElementRef { key: buffer, value: self.value() }
+    }
+
+    pub fn key(self) -> Vec<u8> {
+        let mut key = Vec::new();
+        self.with_key(&mut key);
+        key
+    }
+
+    pub fn to_element(self) -> Element {
+        Element { key: self.key(), value: self.value().to_vec() }
+    }
+}
+
+/// The length of a stretch, to which it can return.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Mark {
+    spans: usize,
+    bytes: usize,
+}
+
+impl Stretch {
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.spans.len()
+    }
+
+    #[inline]
+    pub fn get(&self, number: usize) -> Option<Copied<'_>> {
+        Some(Copied { bytes: &self.bytes, span: self.spans.get(number)? })
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = Copied<'_>> {
+        self.spans.iter().map(|span| Copied { bytes: &self.bytes, span })
+    }
+
+    /// A copy of an element. A very long value is moved instead, and only its key remains.
+    pub fn take(&mut self, number: usize) -> Option<Element> {
+        let element = self.get(number)?;
+        if element.value().len() < MOST_BYTES {
+            return Some(element.to_element());
+        }
+        // It has filled the stretch, so no bytes follow it.
+        let (key, span) = (element.key(), &mut self.spans[number]);
+        span.end = span.value;
+        let before = self.bytes.drain(..span.value as usize).collect();
+        Some(Element { key, value: std::mem::replace(&mut self.bytes, before) })
+    }
+
+    pub(super) fn reset(&mut self, elements: usize) {
+        self.return_to(Mark::default());
+        self.spans.reserve(elements);
+        self.bytes.reserve((elements + 1) * USUAL_LENGTH);
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes.len() >= MOST_BYTES
+    }
+
+    pub(super) fn mark(&self) -> Mark {
+        Mark { spans: self.len(), bytes: self.bytes.len() }
+    }
+
+    pub(super) fn return_to(&mut self, mark: Mark) {
+        self.spans.truncate(mark.spans);
+        self.bytes.truncate(mark.bytes);
+    }
+
+    pub(super) fn reverse_from(&mut self, mark: Mark) {
+        self.spans[mark.spans..].reverse();
+    }
+
+    /// Returns where the bytes begin. A stretch has less than 1 GiB.
+    #[inline]
+    fn append(&mut self, bytes: &[u8]) -> u32 {
+        self.bytes.extend_from_slice(bytes);
+        (self.bytes.len() - bytes.len()) as u32
+    }
+
+    pub(super) fn push_single(&mut self, key: &[u8], value: &[u8]) {
+        let middle = self.append(key);
+        self.end_element(middle, value, Arrival::NONE);
+    }
+
+    /// Adds the value of an element whose whole key was appended from `middle` on.
+    fn end_element(&mut self, middle: u32, value: &[u8], arrival: Arrival) {
+        let (value, end) = (self.append(value), self.bytes.len() as u32);
+        self.spans.push(Span { start: (0, 0), middle, value, end, zeros: 0, arrival });
+    }
+
+    /// Adds elements of a block whose keys begin with `part`.
+    pub(super) fn push_block(&mut self, part: &[u8], block: &Block<'_>, numbers: Range<usize>) {
+        let (prefix, zeros, width) = block.shared();
+        let has_whole_names = zeros == 0 && part.len() + prefix.len() <= KEY_OVERHEAD;
+        if !has_whole_names && !(ElementRef { key: part, value: &[] }).is_in(Part::Items) {
+            for element in block.slice(numbers) {
+                let middle = self.append(part);
+                block.write_suffix(&element, &mut self.bytes);
+                self.end_element(middle, element.value, element.arrival);
+            }
+            return;
+        }
+        let first = self.append(part);
+        self.append(prefix);
+        let mut end = self.append(block.bytes(numbers.clone()));
+        let (start, zeros) = ((first, end), zeros as u8);
+        self.spans.extend(block.slice(numbers).map(|element| {
+            let middle = end + width as u32;
+            let value = middle + element.middle.len() as u32;
+            end = value + element.value.len() as u32;
+            Span { start, middle, value, end, zeros, arrival: element.arrival }
+        }));
+    }
+}

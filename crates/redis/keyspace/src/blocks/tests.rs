@@ -1,0 +1,181 @@
+//! Blocks against a `BTreeMap`, while batches are in flight, applied, or taken back.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use aryavarth::{Keyspace, KvStore, RangeEnd};
+use aryavarth_topology::{ELEMENTS, Slot};
+use aryavarth_types::blocks::Arrival;
+use aryavarth_types::elements::{CollectionId, Part};
+use aryavarth_write_path::{Accepted, BatchError, BatchNumber, Log, Proposed, QueueId, WriteQueue};
+use fastrand::Rng;
+use parking_lot::Mutex;
+
+use super::{Blocks, Change, Committed, Editor, Result, Stretch};
+
+type Model = BTreeMap<Vec<u8>, Vec<u8>>;
+
+#[derive(Default)]
+struct Unapplied(Mutex<VecDeque<Arc<Proposed>>>);
+
+impl Log for Unapplied {
+    fn propose(&self, proposed: &Arc<Proposed>) -> std::result::Result<Accepted, BatchError> {
+        self.0.lock().push_back(Arc::clone(proposed));
+        Ok(Accepted::InFlight)
+    }
+
+    fn complete_after(&self, _: BatchNumber) {}
+}
+
+struct Subject {
+    store: KvStore,
+    elements: Keyspace,
+    log: Arc<Unapplied>,
+    queue: WriteQueue,
+    id: CollectionId,
+    model: Model,
+    editor: Editor,
+}
+
+impl Subject {
+    fn new() -> Subject {
+        let (store, log) = (KvStore::in_memory().unwrap(), Arc::<Unapplied>::default());
+        let elements =
+            store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered()).unwrap();
+        let queue = WriteQueue::new(QueueId::FIRST, Arc::<Unapplied>::clone(&log), Arc::default());
+        Subject {
+            store,
+            elements,
+            log,
+            queue,
+            id: CollectionId::new(Slot::of(b"key"), 1),
+            model: Model::new(),
+            editor: Editor::default(),
+        }
+    }
+
+    fn change(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
+        let change = match (&value, self.model.remove(&key)) {
+            (None, _) => Change::Remove,
+            (Some(value), None) => Change::Add(value, Arrival::NONE),
+            (Some(value), Some(_)) => Change::Replace(value),
+        };
+        let (committed, mut state) = (Committed::of(&self.elements), self.queue.lock());
+        if self.model.len().is_multiple_of(3) {
+            committed
+                .read_for(Some(&self.editor), state.changed_records(self.id), |it| {
+                    it.get(&key, &mut |_| ())
+                })
+                .unwrap();
+        }
+        committed.stage(&mut state, (self.id, &key), change, &mut self.editor).unwrap();
+        self.model.extend(value.map(|value| (key, value)));
+    }
+
+    fn apply(&self) -> Option<BatchNumber> {
+        let proposed = self.log.0.lock().pop_front()?;
+        self.store.write(&proposed.batch).unwrap();
+        Some(proposed.number)
+    }
+
+    fn commit(&self) {
+        self.queue.flush();
+        self.apply().map(|number| self.queue.completed(number));
+    }
+}
+
+fn check(
+    blocks: &Blocks<'_>,
+    model: &Model,
+    [from, to]: &[Vec<u8>; 2],
+    random: &mut Rng,
+) -> Result<()> {
+    let (keys, expected): (_, Vec<_>) =
+        ((&from[..], &to[..]), model.range::<Vec<u8>, _>(from..to).collect());
+    let mut found = None;
+    blocks.get(from, &mut |value| found = Some(value.to_vec()))?;
+    assert_eq!(found.as_ref(), model.get(from));
+    assert_eq!(blocks.count(keys)?, expected.len() as u64);
+    let rank = random.usize(..=expected.len());
+    assert_eq!(blocks.keys_at(keys, &[rank as u64])?.first(), expected.get(rank).map(|it| it.0));
+    for end in [RangeEnd::Start, RangeEnd::End] {
+        let (mut stretch, wanted) = (Stretch::default(), random.usize(1..40));
+        assert_eq!(blocks.scan(keys, end, wanted, &mut stretch)?, wanted <= expected.len());
+        assert_eq!(stretch.len(), wanted.min(expected.len()));
+        for at in 0..stretch.len() {
+            let (key, value) =
+                expected[if end == RangeEnd::Start { at } else { expected.len() - 1 - at }];
+            assert_eq!(
+                stretch.get(at).map(|it| (it.key(), it.value())),
+                Some((key.clone(), &value[..]))
+            );
+        }
+    }
+    if random.u8(..16) == 0 {
+        let lots = blocks.lots(keys)?;
+        let mut drawn: Vec<_> =
+            (0..lots.count).filter_map(|lot| blocks.draw(&lots, lot).unwrap()).collect();
+        drawn.sort();
+        assert!(drawn.iter().eq(expected.iter().map(|it| it.0)));
+    }
+    Ok(())
+}
+
+fn run(seed: u64) {
+    let (mut subject, mut random, mut applied) = (Subject::new(), Rng::with_seed(seed), None);
+    // With the long start, the index cannot distinguish the keys.
+    let (id, start, numbers) =
+        (subject.id, vec![7; [0, 6, 20][seed as usize % 3]], 20 << (seed % 4));
+    let key = |random: &mut Rng| {
+        let (part, number) = ([Part::Names, Part::Items][random.usize(..2)], random.u16(..numbers));
+        id.key(part, &[&start[..], &number.to_be_bytes(), &[0; 6]].concat())
+    };
+    for step in 0..4000 {
+        let change = |subject: &mut Subject, random: &mut Rng| {
+            let length = if random.u64(..40) < seed % 5 { 300 } else { random.usize(..70) };
+            let is_set = random.u8(..10) < if step / 500 % 2 == 0 { 9 } else { 1 };
+            subject.change(key(random), is_set.then(|| vec![step as u8; length]));
+        };
+        match random.u64(..20 + 10 * (seed % 7)) {
+            0 => subject.queue.flush(),
+            1 | 2 => applied = subject.apply().or(applied),
+            3 => _ = applied.take().map(|number| subject.queue.completed(number)),
+            4 => {
+                let (model, start) = (subject.model.clone(), subject.queue.lock().begin_request());
+                (0..5).for_each(|_| change(&mut subject, &mut random));
+                subject.queue.lock().undo_request(start);
+                subject.model = model;
+                subject.editor.forget();
+            }
+            number if number % 3 > 0 => change(&mut subject, &mut random),
+            _ => {
+                let (mut keys, mut state) =
+                    ([key(&mut random), key(&mut random)], subject.queue.lock());
+                keys.sort();
+                let check = |blocks: &Blocks<'_>| check(blocks, &subject.model, &keys, &mut random);
+                Committed::of(&subject.elements).read(state.changed_records(id), check).unwrap();
+            }
+        }
+    }
+}
+
+#[test]
+fn blocks_behave_as_a_map_does() {
+    (0..24).for_each(run);
+}
+
+#[test]
+fn a_list_fills_its_blocks_at_both_ends_and_a_thinned_one_merges_them() {
+    let mut subject = Subject::new();
+    let key = |subject: &Subject, number: u64| subject.id.key(Part::Items, &number.to_be_bytes());
+    for number in (0..1000).rev().chain(1000..2000) {
+        subject.change(key(&subject, number), Some(vec![0; 20]));
+        subject.commit();
+    }
+    assert!(subject.elements.len() <= 2000 / 25, "{}", subject.elements.len());
+    for number in (0..2000).filter(|number| number % 20 > 0) {
+        subject.change(key(&subject, number), None);
+        subject.commit();
+    }
+    assert!(subject.elements.len() <= 100 / 5, "{}", subject.elements.len());
+}

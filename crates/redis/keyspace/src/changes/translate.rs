@@ -1,0 +1,116 @@
+//! Turns a committed batch into commands.
+//!
+//! ```text
+//!  operations   root a      element      root b     removal c
+//!  notes        covered     covered      -          -
+//!  commands     HSET a …    RPUSH x …    SET b …    DEL c        more than one: in MULTI … EXEC
+//! ```
+//!
+//! The batch decides what has changed, and the notes only say it more briefly. So a writer that knows nothing
+//! of replicas, such as eviction, reaches them too.
+
+use std::borrow::Cow;
+
+use aryavarth::{Effect, KeyspaceNumber, KvStore, Operation, WriteBatch};
+use aryavarth_resp::cmd;
+use aryavarth_topology::reserved::{FUNCTIONS, is_reserved};
+use aryavarth_topology::{ELEMENTS, is_staged};
+use aryavarth_types::catalog;
+use aryavarth_write_path::{Commands, Note};
+
+use super::backlog::Backlog;
+use super::records;
+use crate::databases::Databases;
+
+pub(super) const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
+pub(super) const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
+
+/// Commands, and the keyspace of their keys if they have any.
+type Change<'n> = (Option<KeyspaceNumber>, Cow<'n, Commands>);
+
+/// All changes of a batch, in order. `None` if one cannot be described.
+pub fn changes<'n>(
+    store: &KvStore,
+    batch: &WriteBatch,
+    notes: &'n [Note],
+) -> Option<Vec<Change<'n>>> {
+    let (mut changes, mut next, mut uncovered_collections) = (Vec::new(), 0, 0);
+    let add_records = |changes: &mut Vec<Change<'n>>, numbers: std::ops::Range<usize>| {
+        numbers.into_iter().try_for_each(|at| add_record(changes, store, batch.operation(at)))
+    };
+    for note in notes {
+        match note {
+            Note::Described { keyspace, commands, operations } => {
+                add_records(&mut changes, next..*operations)?;
+                next = next.max(*operations);
+                changes.push((Some(*keyspace), Cow::Borrowed(commands)));
+            }
+            Note::Covered { operation } => {
+                add_records(&mut changes, next..*operation)?;
+                next = operation + 1;
+            }
+            Note::Changed { keyspace, .. } if is_staged(*keyspace) => {}
+            Note::Changed { .. } => uncovered_collections += 1,
+            Note::CoveredElements => uncovered_collections -= 1,
+            Note::Undescribed => return None,
+            Note::Event { .. } | Note::Author { .. } | Note::Signal { .. } => {}
+        }
+    }
+    add_records(&mut changes, next..batch.len())?;
+    (uncovered_collections <= 0_i64).then_some(changes)
+}
+
+/// Describes an operation by its record.
+fn add_record(
+    changes: &mut Vec<Change<'_>>,
+    store: &KvStore,
+    Operation { keyspace, key, effect }: Operation<'_>,
+) -> Option<()> {
+    // Elements become visible by a root or by `Note::Changed`. Others are garbage that is removed.
+    // Staged keys become visible when they are moved.
+    if keyspace == ELEMENTS.number || is_staged(keyspace) {
+        return Some(());
+    }
+    if key == FUNCTIONS {
+        let entries = match effect {
+            Effect::Set { value, .. } => catalog::decode(value).ok()?,
+            Effect::Remove => Vec::new(),
+        };
+        changes.push((None, Cow::Owned(Commands::of(&records::functions(&entries)))));
+    } else if !is_reserved(key) {
+        let commands = records::whole(store, key, effect)?;
+        changes.push((Some(keyspace), Cow::Owned(commands)));
+    }
+    Some(())
+}
+
+/// Appends changes as one unit. `selected` is the keyspace of the last `SELECT`. `None` if a keyspace
+/// belongs to no database.
+pub fn append(
+    changes: &[Change<'_>],
+    databases: &Databases,
+    selected: &mut Option<KeyspaceNumber>,
+    backlog: &mut Backlog,
+) -> Option<()> {
+    // A replica refuses `FUNCTION RESTORE` in a transaction, so the catalog comes first, as in a span.
+    for (_, commands) in changes.iter().filter(|(keyspace, _)| keyspace.is_none()) {
+        backlog.append(&commands.packed);
+    }
+    let of_keys = || changes.iter().filter(|(keyspace, _)| keyspace.is_some());
+    let are_several = of_keys().map(|(_, commands)| commands.count).sum::<usize>() > 1;
+    for (number, (keyspace, commands)) in of_keys().enumerate() {
+        if let Some(keyspace) = keyspace.filter(|keyspace| Some(*keyspace) != *selected) {
+            let database = databases.of_keyspace(keyspace)?;
+            backlog.append(&cmd("SELECT").number(database.0.into()).packed());
+            *selected = Some(keyspace);
+        }
+        if are_several && number == 0 {
+            backlog.append(MULTI);
+        }
+        backlog.append(&commands.packed);
+    }
+    if are_several {
+        backlog.append(EXEC);
+    }
+    Some(())
+}

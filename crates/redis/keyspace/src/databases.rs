@@ -1,0 +1,268 @@
+//! The databases of `SELECT`, and the keyspaces with their keys.
+//!
+//! ```text
+//!  database 0 ─▶ keyspace 0 `default`      SWAPDB exchanges two of these arrows, and the names of
+//!  database 1 ─▶ keyspace 1 `db1`          the keyspaces, by which the next start finds them
+//!  …
+//! ```
+//!
+//! Each database has a [staged](Database::staged) twin, for a replacement of all data. A single server creates its keyspace
+//! when it is needed.
+//!
+//! # Invariants
+//! - In a cluster, each database has the keyspace with its own number, because log entries contain
+//!   that number. The same holds for the keyspace `elements`.
+
+mod renamed;
+mod swapped;
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use aryavarth::{Effect, EntryRef, Keyspace, KeyspaceNumber, KvStore, WriteBatch};
+use aryavarth_node::NodeError;
+use aryavarth_topology::{CLUSTERED_DATABASES, Database, ELEMENTS, is_staged};
+use aryavarth_types::elements::{CollectionId, Part, owner};
+
+const MISPLACED: &str = "an application has changed the keyspaces of this store: export the keys, \
+                         and import them into a new node";
+
+const INTERRUPTED: &str =
+    "the server was stopped while its data was being replaced: start it once as a single server";
+
+#[derive(Debug)]
+pub struct Databases {
+    keyspaces: Box<[Keyspace]>,
+    /// For each database, the index of its keyspace.
+    places: Box<[AtomicU16]>,
+    /// For each database, the keyspace of its staged twin.
+    staged: Box<[OnceLock<Keyspace>]>,
+    /// The keyspace with the elements of the large collections of all databases.
+    elements: Keyspace,
+    /// Number of databases that clients can select.
+    count: u16,
+}
+
+/// Why the databases of a store cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    #[error(transparent)]
+    Store(#[from] aryavarth::Error),
+    /// The store cannot belong to a cluster.
+    #[error(transparent)]
+    Cluster(#[from] NodeError),
+    /// The text says what to do.
+    #[error("{0}")]
+    OldData(&'static str),
+}
+
+impl Databases {
+    /// Opens the databases of a single server, and creates their keyspaces.
+    ///
+    /// # Errors
+    /// If the store cannot create a keyspace.
+    pub fn open(store: &KvStore, count: u16) -> Result<Databases, OpenError> {
+        swapped::finish_moves(store)?;
+        // An interrupted replacement may have more databases than clients can select now.
+        let opened = staged_with_keys(store).map(|it| it.unstaged().0 + 1).fold(count, u16::max);
+        let keyspaces = match open_all(store, opened) {
+            // An application has keyspaces of its own in the store. Here, any numbers will do.
+            Err(aryavarth::Error::TooManyKeyspaces { .. }) => (0..opened)
+                .map(|number| store.keyspace(&Database(number).keyspace_name(), Keyspace::hashed()))
+                .collect::<aryavarth::Result<_>>()?,
+            opened => opened?,
+        };
+        Databases::of(store, keyspaces, count)
+    }
+
+    /// Opens the databases of a node. All nodes have the same ones, however many clients can
+    /// select.
+    ///
+    /// # Errors
+    /// As [`open`](Databases::open), and if the keyspaces have other numbers than on other nodes.
+    pub fn open_in_cluster(store: &KvStore, count: u16) -> Result<Databases, OpenError> {
+        let misplaced = || NodeError::Setting { setting: "cluster", detail: MISPLACED.to_owned() };
+        let is_single = store.replicated_shards().is_empty();
+        if is_single && staged_with_keys(store).next().is_some() {
+            return Err(OpenError::OldData(INTERRUPTED));
+        }
+        let mut keyspaces = match open_all(store, CLUSTERED_DATABASES) {
+            Err(aryavarth::Error::TooManyKeyspaces { .. }) => return Err(misplaced().into()),
+            opened => opened?,
+        };
+        if is_single {
+            swapped::move_to_own_keyspaces(store)?;
+            keyspaces = open_all(store, CLUSTERED_DATABASES)?;
+        }
+        let mut numbered = (0..).zip(&keyspaces);
+        if !numbered.all(|(n, keyspace)| keyspace.number() == Database(n).keyspace_number()) {
+            return Err(misplaced().into());
+        }
+        let databases = Databases::of(store, keyspaces, count.min(CLUSTERED_DATABASES))?;
+        if databases.elements.number() != ELEMENTS.number {
+            return Err(misplaced().into());
+        }
+        let staged = databases.all().map(Database::staged);
+        let staged: Vec<_> = staged.map(|it| (it.keyspace_number(), it.keyspace_name())).collect();
+        store.numbered_keyspaces(&staged, Keyspace::hashed())?;
+        databases.all().try_for_each(|database| databases.open_staged(store, database))?;
+        if is_single && !databases.elements.is_empty() {
+            // A single server has used the store that founds this cluster.
+            renamed::copy_to_slots(store, &databases.elements, &databases.keyspaces)?;
+        }
+        Ok(databases)
+    }
+
+    fn of(store: &KvStore, keyspaces: Vec<Keyspace>, count: u16) -> Result<Databases, OpenError> {
+        let places = (0..).zip(&keyspaces).map(|(place, _)| AtomicU16::new(place)).collect();
+        let kind = Keyspace::ordered();
+        let elements = store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, kind)?;
+        let staged = keyspaces.iter().map(|_| OnceLock::new()).collect();
+        let databases = Databases { keyspaces: keyspaces.into(), places, staged, elements, count };
+        for database in staged_with_keys(store) {
+            databases.open_staged(store, database)?;
+            databases.open_staged(store, Database::FIRST)?;
+        }
+        Ok(databases)
+    }
+
+    /// Opens the staged twin of a database, and creates its keyspace if necessary.
+    ///
+    /// # Errors
+    /// If the store cannot create a keyspace.
+    pub fn open_staged(&self, store: &KvStore, database: Database) -> aryavarth::Result<()> {
+        let (number, name) =
+            (database.staged().keyspace_number(), database.staged().keyspace_name());
+        let keyspace = store.numbered_keyspace(number, &name, Keyspace::hashed())?;
+        self.staged[usize::from(database.unstaged().0)].get_or_init(|| keyspace);
+        Ok(())
+    }
+
+    /// The keyspace of the staged twin of a database, if it is open.
+    pub fn staged(&self, database: Database) -> Option<&Keyspace> {
+        self.staged.get(usize::from(database.unstaged().0))?.get()
+    }
+
+    /// The staged databases that may have keys.
+    pub fn all_staged(&self) -> Vec<Database> {
+        self.all().filter(|it| self.staged(*it).is_some()).map(Database::staged).collect()
+    }
+
+    /// The keyspace with this number, if it is that of a database or of its staged twin.
+    pub fn numbered(&self, number: KeyspaceNumber) -> Option<&Keyspace> {
+        match is_staged(number) {
+            true => self.staged(Database(number.0)),
+            false => Some(self.keyspace(self.of_keyspace(number)?)),
+        }
+    }
+
+    /// The elements of the large collections of all databases.
+    pub fn elements(&self) -> &Keyspace {
+        &self.elements
+    }
+
+    /// The database with this number, if clients can select it.
+    pub fn find(&self, number: i64) -> Option<Database> {
+        let number = u16::try_from(number).ok()?;
+        (number < self.count).then_some(Database(number))
+    }
+
+    /// All databases that may have keys.
+    pub fn all(&self) -> impl Iterator<Item = Database> + use<> {
+        (0..self.places.len() as u16).map(Database)
+    }
+
+    /// Estimated number of keys in all databases, including expired ones that were not yet removed. The
+    /// statistics of the store also count the elements of large collections.
+    pub fn key_count(&self) -> u64 {
+        self.all().map(|database| self.keyspace(database).estimated_len()).sum()
+    }
+
+    /// The keyspace of a database.
+    #[inline]
+    pub fn keyspace(&self, database: Database) -> &Keyspace {
+        match self.places.get(usize::from(database.0)) {
+            Some(place) => &self.keyspaces[usize::from(place.load(Ordering::Acquire))],
+            None => {
+                self.staged(database).expect("a staged database is opened before it is selected")
+            }
+        }
+    }
+
+    /// The database with this keyspace.
+    pub fn of_keyspace(&self, number: KeyspaceNumber) -> Option<Database> {
+        self.all().find(|database| self.keyspace(*database).number() == number)
+    }
+
+    /// Exchanges the keys of two databases. The caller has locked all keys.
+    ///
+    /// # Errors
+    /// If the store cannot save that.
+    pub fn swap(&self, store: &KvStore, one: Database, other: Database) -> aryavarth::Result<()> {
+        if one == other {
+            return Ok(());
+        }
+        store.swap_keyspaces(&one.keyspace_name(), &other.keyspace_name())?;
+        let [one, other] = [one, other].map(|database| &self.places[usize::from(database.0)]);
+        let place = one.load(Ordering::Acquire);
+        one.store(other.swap(place, Ordering::AcqRel), Ordering::Release);
+        Ok(())
+    }
+}
+
+/// Adds a key to another keyspace, which then owns the elements of its collection. The value is the last operation.
+pub fn copy_entry(entry: &EntryRef<'_>, to: KeyspaceNumber, batch: &mut WriteBatch) {
+    let EntryRef { key, value, tag, expires_at, .. } = *entry;
+    if let Some(id) = CollectionId::of_record(tag, value) {
+        batch.in_keyspace(ELEMENTS.number).set(id.key(Part::Owner, &[]), owner(to, key));
+    }
+    batch.in_keyspace(to).push(key, Effect::Set { value, tag, expires_at });
+}
+
+/// Opens the keyspaces of the first databases, each with the number that it has in a cluster.
+fn open_all(store: &KvStore, count: u16) -> aryavarth::Result<Vec<Keyspace>> {
+    let databases = (0..count).map(Database);
+    let wanted = databases.map(|it| (it.keyspace_number(), it.keyspace_name()));
+    store.numbered_keyspaces(&wanted.collect::<Vec<_>>(), Keyspace::hashed())
+}
+
+fn staged_with_keys(store: &KvStore) -> impl Iterator<Item = Database> {
+    let keyspaces = store.keyspaces().into_iter().filter(|it| it.len > 0);
+    keyspaces.filter_map(|it| Database::staged_with_name(&it.name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn keys(databases: &Databases) -> Vec<u64> {
+        databases.all().map(|database| databases.keyspace(database).len()).collect()
+    }
+
+    #[test]
+    fn an_exchange_is_kept() {
+        let store = KvStore::in_memory().unwrap();
+        let databases = Databases::open(&store, 3).unwrap();
+        databases.keyspace(Database(1)).set("a", "1").unwrap();
+        databases.swap(&store, Database(0), Database(1)).unwrap();
+        assert_eq!(keys(&databases), [1, 0, 0]);
+        assert_eq!(databases.of_keyspace(KeyspaceNumber(1)), Some(Database(0)));
+        assert_eq!(keys(&Databases::open(&store, 3).unwrap()), [1, 0, 0]);
+        databases.swap(&store, Database(1), Database(0)).unwrap();
+        assert_eq!(keys(&databases), [0, 1, 0]);
+        let databases = Databases::open_in_cluster(&store, 2).unwrap();
+        assert_eq!(databases.all().count(), 16);
+        assert_eq!(databases.find(1), Some(Database(1)));
+        assert_eq!([-1, 2, 70_000].map(|number| databases.find(number)), [None; 3]);
+    }
+
+    #[test]
+    fn keyspaces_of_an_application_stay() {
+        let store = KvStore::in_memory().unwrap();
+        store.keyspace("events", Keyspace::hashed()).unwrap().set("a", "1").unwrap();
+        assert_eq!(keys(&Databases::open(&store, 3).unwrap()), [0, 0, 0]);
+        assert_eq!(store.keyspaces().len(), 5);
+        assert_eq!(keys(&Databases::open_in_cluster(&store, 3).unwrap()), [0; 16]);
+        assert_eq!(store.keyspaces().len(), 34);
+    }
+}

@@ -1,0 +1,107 @@
+//! Gives the elements of large collections the slots of their keys, before a store becomes that of a
+//! cluster.
+//!
+//! ```text
+//!  single server:  RENAME a b    b ─▶ root ─▶ elements in the slot of `a`
+//!  here:                         b ─▶ root ─▶ copies in the slot of `b`
+//! ```
+//!
+//! On a single server, `RENAME` writes only the root. In a cluster, the elements would belong to
+//! another shard than their key. The old elements are removed later, as those of any collection that
+//! is gone. After a crash, the next start begins again.
+
+use aryavarth::{Effect, Entry, Keyspace, KvStore, Result, WriteBatch};
+use aryavarth_types::elements::{CollectionId, Part, owner, read_owner};
+
+/// Bytes of elements that one batch copies.
+const AT_ONCE: u64 = 4 << 20;
+
+/// Copies the elements of all collections in `keyspaces` that do not have the slot of their key.
+///
+/// # Errors
+/// If the store cannot be read or written.
+pub fn copy_to_slots(store: &KvStore, elements: &Keyspace, keyspaces: &[Keyspace]) -> Result<()> {
+    let mut from = Vec::new();
+    while let Some(Entry { key: element, value, .. }) = elements.first_in(from..)? {
+        let Some(id) = CollectionId::of_element(&element) else {
+            from = [&element[..], &[0]].concat();
+            continue;
+        };
+        from = id.end_of_all();
+        // The owner is the first element. Without it, the collection was removed.
+        let owner = read_owner(&value).filter(|_| element == id.key(Part::Owner, &[]));
+        let Some((number, key)) = owner.filter(|(_, key)| !id.shares_slot_with(key)) else {
+            continue;
+        };
+        let Some(keyspace) = keyspaces.iter().find(|it| it.number() == number) else { continue };
+        let root = keyspace.get_entry(key)?;
+        let is_owned = |root: &Entry| CollectionId::of_record(root.tag, &root.value) == Some(id);
+        if let Some(root) = root.filter(is_owned) {
+            copy(store, elements, (id, id.moved_beside(key)), (keyspace, &root))?;
+        }
+    }
+    Ok(())
+}
+
+/// Copies the elements of a collection to another one, which then replaces it.
+fn copy(
+    store: &KvStore,
+    elements: &Keyspace,
+    (old, new): (CollectionId, CollectionId),
+    (keyspace, root): (&Keyspace, &Entry),
+) -> Result<()> {
+    let mut batch = WriteBatch::new();
+    for element in elements.range(old.key(Part::Names, &[])..old.end_of_all()) {
+        let Entry { key, value, tag, expires_at, .. } = element?;
+        batch
+            .in_keyspace(elements.number())
+            .push(&new.key_of_copy(&key), Effect::Set { value: &value, tag, expires_at });
+        if batch.bytes() >= AT_ONCE {
+            store.write(&batch)?;
+            batch.clear();
+        }
+    }
+    let owner = owner(keyspace.number(), &root.key);
+    batch.in_keyspace(elements.number()).set(new.key(Part::Owner, &[]), owner);
+    let value = &new.root_like(&root.value);
+    let effect = Effect::Set { value, tag: root.tag, expires_at: root.expires_at };
+    batch.in_keyspace(keyspace.number()).push(&root.key, effect);
+    store.write(&batch).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth_topology::{ELEMENTS, Slot};
+    use aryavarth_types::types::ValueType;
+
+    use super::*;
+
+    #[test]
+    fn a_renamed_collection_gets_elements_in_the_slot_of_its_key() {
+        let store = KvStore::in_memory().unwrap();
+        let (number, name) = (ELEMENTS.number, ELEMENTS.name);
+        let elements = store.numbered_keyspace(number, name, Keyspace::ordered()).unwrap();
+        let tag = ValueType::Set.root_tag();
+        let mut batch = WriteBatch::new();
+        let ids = [("old", "new", 1), ("same", "same", 2)].map(|(slot, key, number)| {
+            let id = CollectionId::new(Slot::of(slot.as_bytes()), number);
+            let owner = owner(store.number(), key.as_bytes());
+            let owned = batch.in_keyspace(elements.number());
+            owned.set(id.key(Part::Owner, &[]), owner).set(id.key(Part::Names, b"member"), "");
+            let root = Effect::Set { value: &id.root(), tag, expires_at: None };
+            batch.in_keyspace(store.number()).push(key.as_bytes(), root);
+            id
+        });
+        store.write(&batch).unwrap();
+
+        for _ in 0..2 {
+            copy_to_slots(&store, &elements, &[Keyspace::clone(&store)]).unwrap();
+            let moved = ids[0].moved_beside(b"new");
+            assert_eq!(store.get("new").unwrap(), Some(moved.root().to_vec()));
+            assert_eq!(store.get("same").unwrap(), Some(ids[1].root().to_vec()));
+            let member = moved.key(Part::Names, b"member");
+            assert!(Slot::of(&member) == Slot::of(b"new") && elements.contains(member).unwrap());
+            assert_eq!(elements.len(), 6);
+        }
+    }
+}

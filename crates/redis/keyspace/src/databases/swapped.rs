@@ -1,0 +1,226 @@
+//! Moves each database to the keyspace with its own number, before a store becomes that of a cluster.
+//!
+//! On a single server, `SWAPDB` exchanges only the names of two keyspaces. One move of `db1`:
+//!
+//! ```text
+//!                       old keyspace          new keyspace
+//!  1. name the target   db1: all keys         moving-db1: empty
+//!  2. swap the names    moving-db1: all keys  db1: empty
+//!  3. move the keys     moving-db1: empty     db1: all keys
+//! ```
+//!
+//! # Invariants
+//! - Each key of a database is either in its keyspace or in its `moving-` keyspace: one batch removes it
+//!   there and writes it here. So after a crash, the next start only repeats step 3.
+//! - Names change only while all `moving-` keyspaces are durably empty.
+//! - Reserved keys stay: they belong to the keyspace with the number 0, whatever its name.
+
+use aryavarth::{Keyspace, KvStore, Result, ScanPosition, WriteBatch};
+use aryavarth_topology::reserved::is_reserved;
+use aryavarth_topology::{CLUSTERED_DATABASES, Database};
+
+use super::copy_entry;
+
+const MOVING: &str = "moving-";
+/// Keys of one step of a scan.
+const STEP: usize = 256;
+/// Bytes that one batch moves.
+const AT_ONCE: u64 = 4 << 20;
+
+/// Gives the first databases their numbers. Leaves a number that belongs to an application's keyspace.
+///
+/// # Errors
+/// If the store cannot be written, or a database that has to move has a corrupt record.
+pub fn move_to_own_keyspaces(store: &KvStore) -> Result<()> {
+    finish_moves(store)?;
+    for database in (0..CLUSTERED_DATABASES).map(Database) {
+        let name = database.keyspace_name();
+        let Some(holder) = holder_of(store, database)?.filter(|holder| *holder != name) else {
+            continue;
+        };
+        let target = match holder.starts_with(MOVING) {
+            true => holder,
+            false => move_database(store, &holder)?,
+        };
+        let moving = format!("{MOVING}{name}");
+        if target != moving {
+            open(store, &moving)?;
+            store.swap_keyspaces(&target, &moving)?;
+        }
+        move_database(store, &name)?;
+    }
+    for name in moving_databases(store) {
+        store.drop_keyspace(&format!("{MOVING}{name}"))?;
+    }
+    Ok(())
+}
+
+/// Completes a move that a crash has interrupted.
+///
+/// # Errors
+/// If the store cannot be read or written.
+pub fn finish_moves(store: &KvStore) -> Result<()> {
+    moving_databases(store).iter().try_for_each(|name| move_keys(store, name))
+}
+
+fn open(store: &KvStore, name: &str) -> Result<Keyspace> {
+    store.keyspace(name, Keyspace::hashed())
+}
+
+fn is_of_database(name: &str) -> bool {
+    let number = name.strip_prefix("db").and_then(|number| number.parse().ok());
+    Database(number.unwrap_or(0)).keyspace_name() == name
+}
+
+/// The keyspace names of the databases that have a `moving-` keyspace.
+fn moving_databases(store: &KvStore) -> Vec<String> {
+    let all = store.estimated_keyspaces();
+    let names = all.iter().filter_map(|keyspace| keyspace.name.strip_prefix(MOVING));
+    names.filter(|name| is_of_database(name)).map(str::to_owned).collect()
+}
+
+/// The name of the server's keyspace that has the number of `database`.
+fn holder_of(store: &KvStore, database: Database) -> Result<Option<String>> {
+    for name in store.estimated_keyspaces().into_iter().map(|keyspace| keyspace.name) {
+        if is_of_database(name.strip_prefix(MOVING).unwrap_or(&name))
+            && open(store, &name)?.number() == database.keyspace_number()
+        {
+            return Ok(Some(name));
+        }
+    }
+    Ok(None)
+}
+
+/// Moves a database to its `moving-` keyspace. Returns the name that its old keyspace has now.
+fn move_database(store: &KvStore, name: &str) -> Result<String> {
+    // A move must not begin if a corrupt record would stop it, and each later start.
+    each_key(&open(store, name)?, |_| Ok(()))?;
+    let moving = format!("{MOVING}{name}");
+    open(store, &moving)?;
+    store.swap_keyspaces(name, &moving)?;
+    move_keys(store, name).map(|()| moving)
+}
+
+fn move_keys(store: &KvStore, name: &str) -> Result<()> {
+    let (from, to) = (open(store, &format!("{MOVING}{name}"))?, open(store, name)?);
+    let (mut batch, mut of_key) = (WriteBatch::new(), WriteBatch::new());
+    each_key(&from, |key| {
+        from.reader().read(key, |entry| {
+            of_key.clear();
+            copy_entry(&entry, to.number(), &mut of_key);
+        })?;
+        batch.in_keyspace(from.number()).remove(key);
+        for operation in of_key.operations() {
+            batch.in_keyspace(operation.keyspace).push(operation.key, operation.effect);
+        }
+        of_key.clear();
+        if batch.bytes() >= AT_ONCE {
+            store.write(&std::mem::take(&mut batch))?;
+        }
+        Ok(())
+    })?;
+    store.write(&batch)?;
+    store.sync()
+}
+
+/// Calls `visit` for each key of clients.
+fn each_key(keyspace: &Keyspace, mut visit: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
+    let mut position = Some(ScanPosition::START);
+    while let Some(at) = position {
+        let mut keys = Vec::new();
+        let scanned = keyspace.scan(at, STEP, |entry| keys.push(entry.key.to_vec()))?;
+        scanned.corruption.map_or(Ok(()), Err)?;
+        keys.iter().filter(|key| !is_reserved(key)).try_for_each(|key| visit(key))?;
+        position = scanned.next;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use aryavarth::disk::sim::{CrashPlan, SimDisk};
+    use aryavarth::{Effect, Maintenance, Options};
+    use aryavarth_topology::Slot;
+    use aryavarth_topology::reserved::FUNCTIONS;
+    use aryavarth_types::elements::{CollectionId, Part, owner};
+    use aryavarth_types::types::ValueType;
+
+    use super::*;
+    use crate::databases::Databases;
+
+    const COUNT: u16 = 20;
+    /// A cycle of three, and an exchange with a database that no cluster has.
+    const SWAPS: [(u16, u16); 3] = [(0, 1), (1, 2), (3, 17)];
+    /// Each database that has keys, and the one in which they were written.
+    const ORIGINS: [(u16, u16); 5] = [(0, 1), (1, 2), (2, 0), (3, 17), (17, 3)];
+
+    fn store_on(disk: &SimDisk) -> KvStore {
+        let options = Options::default().disk(Arc::new(disk.clone())).segment_size(64 << 10);
+        KvStore::open_with("/store", options.maintenance(Maintenance::Manual)).unwrap()
+    }
+
+    fn collection(origin: u16) -> CollectionId {
+        CollectionId::new(Slot::of(b"large"), origin.into())
+    }
+
+    fn swapped_disk() -> SimDisk {
+        let disk = SimDisk::new();
+        let store = store_on(&disk);
+        let databases = Databases::open(&store, COUNT).unwrap();
+        store.set(FUNCTIONS, "catalog").unwrap();
+        for (_, origin) in ORIGINS {
+            let (keyspace, id) = (databases.keyspace(Database(origin)), collection(origin));
+            keyspace.set(format!("of {origin}"), "value").unwrap();
+            let mut batch = WriteBatch::new();
+            let root =
+                Effect::Set { value: &id.root(), tag: ValueType::Set.root_tag(), expires_at: None };
+            batch.in_keyspace(keyspace.number()).push(b"large", root);
+            let owner = owner(keyspace.number(), b"large");
+            batch.in_keyspace(databases.elements().number()).set(id.key(Part::Owner, &[]), owner);
+            store.write(&batch).unwrap();
+        }
+        for (one, other) in SWAPS {
+            databases.swap(&store, Database(one), Database(other)).unwrap();
+        }
+        store.close().unwrap();
+        disk
+    }
+
+    fn assert_whole(store: &KvStore) {
+        let databases = Databases::open(store, COUNT).unwrap();
+        for (database, origin) in ORIGINS {
+            let (keyspace, id) = (databases.keyspace(Database(database)), collection(origin));
+            assert!(keyspace.contains(format!("of {origin}")).unwrap(), "database {database}");
+            assert_eq!(keyspace.get("large").unwrap(), Some(id.root().to_vec()));
+            let stored = databases.elements().get(id.key(Part::Owner, &[])).unwrap();
+            assert_eq!(stored, Some(owner(keyspace.number(), b"large")));
+        }
+        assert!(store.contains(FUNCTIONS).unwrap());
+        // Two keys and one element for each database, and the catalog.
+        let keys: u64 = store.keyspaces().iter().map(|keyspace| keyspace.len).sum();
+        assert_eq!(keys, 3 * ORIGINS.len() as u64 + 1);
+    }
+
+    #[test]
+    fn a_store_with_swapped_databases_becomes_that_of_a_node_despite_a_crash_at_any_call() {
+        let swapped = swapped_disk();
+        for call in 0.. {
+            let disk = swapped.crashed_image(CrashPlan::KeepAll);
+            let store = store_on(&disk);
+            disk.crash_at(disk.calls() + call);
+            if move_to_own_keyspaces(&store).is_ok() && !disk.is_crashed() {
+                assert!(call > 20, "the move has used the disk");
+                return assert_whole(&store_on(&disk.crashed_image(CrashPlan::LoseUnsynced)));
+            }
+            for plan in [CrashPlan::KeepAll, CrashPlan::LoseUnsynced] {
+                assert_whole(&store_on(&disk.crashed_image(plan)));
+                let store = store_on(&disk.crashed_image(plan));
+                Databases::open_in_cluster(&store, COUNT).unwrap();
+                assert_eq!(moving_databases(&store), [""; 0]);
+                assert_whole(&store);
+            }
+        }
+    }
+}

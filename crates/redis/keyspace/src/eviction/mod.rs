@@ -1,0 +1,346 @@
+//! Removes keys while the data exceeds `maxmemory` or the [`room`] of the machine, by `maxmemory-policy`.
+//!
+//! ```text
+//!  size > maxmemory ─▶ choose: a walk along the log ─▶ remove: a batch of the write path ─▶ committed
+//!                          ▲ marks of the keys             └▶ events, invalidations
+//!                      uses: each command that uses a key
+//! ```
+//!
+//! A thread does that, and also counts the data when the server starts or gets a limit. It removes keys
+//! like any writer: the removals are in the log, so that evicted keys do not return after a crash, and
+//! in a cluster they are gone on all nodes. There, the leader of a shard evicts its keys.
+//!
+//! The elements of an evicted large collection are removed at once, before any other key is evicted.
+//! So are those of deleted collections, if the machine lacks room.
+//!
+//! If clients write faster than this thread removes, their commands wait: see
+//! [`data_limit`](crate::eviction::limit).
+
+mod amount;
+mod choose;
+pub mod limit;
+mod rank;
+mod remove;
+pub mod room;
+pub mod size;
+mod timeline;
+mod uses;
+mod volume;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use crate::Data;
+use aryavarth_base::clock;
+use aryavarth_settings::{Bytes, EvictionPolicy};
+use aryavarth_types::elements::{CollectionId, Part};
+use aryavarth_write_path::BatchId;
+use parking_lot::{Condvar, Mutex};
+
+use self::amount::Amount;
+use self::choose::{Step, Walk};
+use self::rank::Ranking;
+use self::remove::{Removed, remove_some};
+pub use self::uses::{Kept, Uses, frequency};
+use super::scope::Scope;
+use crate::eviction::limit::{Search, Storing};
+use crate::sweep;
+
+/// How often the size of the data is compared with the limit.
+const INTERVAL: Duration = Duration::from_millis(10);
+/// Number of records that a step of the first count reads.
+const COUNTED_AT_ONCE: usize = 4096;
+/// Maximum number of batches in flight. Each takes a sync of the disk, or a round trip to other nodes.
+const BATCHES: usize = 16;
+/// Number of rounds through the log without a removal after which nothing can be evicted. Victims may
+/// have changed before they were removed.
+const BARREN_ROUNDS: u32 = 10;
+/// Number of such rounds after which the next one begins later, when writes in flight have completed.
+const QUICK_ROUNDS: u32 = 2;
+/// How long commands wait for the leaders of other shards, if only they have keys to evict.
+const OTHER_LEADERS: Duration = Duration::from_secs(1);
+/// Maximum number of deleted collections that a step looks at.
+const DELETED_AT_ONCE: usize = 64;
+/// How long no key is evicted while the elements of deleted collections cannot be removed.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What the eviction shares with the rest of the server.
+#[derive(Default)]
+pub struct Eviction {
+    /// How clients use keys.
+    pub uses: Uses,
+    /// Number of keys evicted since the start, or since `CONFIG RESETSTAT`.
+    pub evicted: AtomicU64,
+    /// Counts, for the watchdog, how often the thread has compared the data with its limits or has
+    /// checked whether its evictions are committed.
+    pub(crate) steps: OnceLock<Arc<AtomicU64>>,
+    signal: Arc<Signal>,
+}
+
+/// Wakes the thread when the server gets a limit, or when the server ends.
+#[derive(Default)]
+struct Signal {
+    is_needed: Mutex<bool>,
+    changed: Condvar,
+}
+
+impl Eviction {
+    /// Records progress. Only the thread that evicts may call this.
+    fn note_step(&self) {
+        self.steps.get_or_init(Data::commit_polls_of_this_thread).fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Applies the settings.
+    pub fn follow(&self, limit: Bytes, policy: EvictionPolicy, store: &aryavarth::KvStore) {
+        let evicts = limit.0 > 0 && policy != EvictionPolicy::NoEviction;
+        self.uses.keep(if evicts { Kept::of(policy) } else { Kept::Nothing }, store);
+        self.set_needed(limit.0 > 0);
+    }
+
+    /// Whether the thread has a limit to enforce.
+    pub(crate) fn is_needed(&self) -> bool {
+        *self.signal.is_needed.lock()
+    }
+
+    fn set_needed(&self, is_needed: bool) {
+        *self.signal.is_needed.lock() = is_needed;
+        self.signal.changed.notify_all();
+    }
+
+    /// Wakes the thread, so that it notices the shutdown.
+    pub fn shutdown(&self) {
+        self.set_needed(true);
+    }
+}
+
+impl Drop for Eviction {
+    fn drop(&mut self) {
+        self.shutdown();
+    }
+}
+
+/// Starts the thread. It ends with the server.
+///
+/// # Errors
+/// If the operating system refuses a thread.
+pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
+    let (signal, data) = (Arc::clone(&data.eviction.signal), Arc::downgrade(data));
+    std::thread::Builder::new().name("aryavarth-evict".to_owned()).spawn(move || {
+        let mut evictor = Evictor::default();
+        loop {
+            signal.changed.wait_while(&mut signal.is_needed.lock(), |is_needed| !*is_needed);
+            let Some(data) = Weak::upgrade(&data).filter(|data| !data.shutdown.is_requested())
+            else {
+                return;
+            };
+            while let Some(batches) = evictor.step(&data) {
+                let has_failed = |batch: &BatchId| data.await_commit(*batch).is_err();
+                let failures = batches.iter().filter(|batch| has_failed(batch)).count();
+                evictor.completed(&data, failures == 0);
+            }
+            if data.shutdown.is_requested_within(INTERVAL) {
+                return;
+            }
+        }
+    })
+}
+
+/// Evicts keys as a task of a simulated machine.
+#[cfg(feature = "simulated-cluster")]
+pub async fn run_simulated(data: Weak<Data>) {
+    let mut evictor = Evictor::default();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let Some(data) = data.upgrade() else { return };
+        if !*data.eviction.signal.is_needed.lock() {
+            tokio::time::sleep(INTERVAL * 20).await;
+            continue;
+        }
+        while let Some(batches) = evictor.step(&data) {
+            let mut are_committed = true;
+            for batch in batches {
+                data.write_queues.completion(batch).await;
+                are_committed &= !data.write_queues.has_failed(batch);
+            }
+            evictor.completed(&data, are_committed);
+        }
+    }
+}
+
+/// Evicts keys, one batch after the other.
+#[derive(Default)]
+struct Evictor {
+    policy: Option<EvictionPolicy>,
+    walk: Walk,
+    /// Evicted large collections whose elements are not removed yet.
+    collections: Vec<CollectionId>,
+    /// Number of keys that the batches in flight remove.
+    removed: u64,
+    /// Rounds through the log since the last removal.
+    barren_rounds: u32,
+    /// Whether the current step has searched.
+    has_searched: bool,
+    /// The state before the current round through the log.
+    round: Option<Search>,
+    /// Since when the elements of deleted collections cannot be removed, by the monotonic clock.
+    locked_since: Option<Duration>,
+    /// Since when commands wait, by the monotonic clock.
+    waiting_since: Option<Duration>,
+}
+
+impl Evictor {
+    /// Removes some keys if the data exceeds the limit. The caller must wait until the batches have
+    /// completed, and then call [`completed`](Evictor::completed). `None` if there is nothing to do at the
+    /// moment.
+    fn step(&mut self, data: &Data) -> Option<Vec<BatchId>> {
+        if data.shutdown.is_requested() {
+            return None;
+        }
+        data.eviction.uses.age(&data.store);
+        if data.store.is_counting() {
+            data.store.count_some(COUNTED_AT_ONCE);
+            data.eviction.note_step();
+            data.limit.compare(data);
+            return Some(Vec::new());
+        }
+        self.walk.drop_outdated_victims();
+        self.has_searched = false;
+        let excess = self.excess(data);
+        let mut batches = self.remove_elements(data);
+        if batches.is_empty() && (excess.records > 0 || excess.logged > 0) {
+            batches = self.remove_deleted(data)?;
+        } else {
+            self.locked_since = None;
+        }
+        if batches.is_empty() && !excess.is_zero() {
+            batches = self.remove(data);
+        }
+        (!batches.is_empty()).then_some(batches)
+    }
+
+    /// Removes some elements of deleted collections. `None` if a command has them locked, and it is
+    /// worth waiting for it.
+    fn remove_deleted(&mut self, data: &Data) -> Option<Vec<BatchId>> {
+        let led = Scope::led(data);
+        self.collections = data.limit.size.rootless(DELETED_AT_ONCE);
+        self.collections.retain(|id| led.has(&id.key(Part::Owner, &[])));
+        let has_deleted = !self.collections.is_empty();
+        let (batches, now) = (self.remove_elements(data), clock::monotonic());
+        let is_locked = has_deleted && batches.is_empty();
+        self.locked_since = is_locked.then(|| self.locked_since.unwrap_or(now));
+        self.locked_since.is_none_or(|since| now >= since + LOCK_TIMEOUT).then_some(batches)
+    }
+
+    /// Removes some elements of evicted large collections.
+    fn remove_elements(&mut self, data: &Data) -> Vec<BatchId> {
+        let (mut batches, mut unfinished) = (Vec::new(), Vec::new());
+        self.collections.sort_by_cached_key(|id| sweep::queue_of(data, *id));
+        while !self.collections.is_empty()
+            && batches.len() < BATCHES
+            && !data.shutdown.is_requested()
+        {
+            // An error is left to the sweep that looks for such elements.
+            let removal = sweep::deleted::remove_some(data, &mut self.collections);
+            batches.extend(removal.batch.map(|it| it.batch));
+            unfinished.extend(removal.unfinished);
+        }
+        self.collections.append(&mut unfinished);
+        batches
+    }
+
+    /// What this node must evict now. Lets commands that store something wait, if
+    /// necessary.
+    fn excess(&mut self, data: &Data) -> Amount {
+        data.eviction.note_step();
+        let (excess, policy) = data.limit.compare(data);
+        if self.policy.replace(policy) != Some(policy) {
+            (self.walk, self.round, self.barren_rounds) = (Walk::default(), None, 0);
+        }
+        let storing = data.limit.storing();
+        self.waiting_since = (storing == Storing::Waiting)
+            .then(|| self.waiting_since.unwrap_or_else(clock::monotonic));
+        // If nothing could be evicted, only a write can change that.
+        let last = data.limit.last_search().map(|search| search.version);
+        if excess.is_zero() || (self.round.is_none() && last == Some(data.store.last_version())) {
+            self.round = None;
+            return Amount::default();
+        }
+        // The leaders of the other shards see the same excess, and evict their part of it.
+        let (led, held) = (Scope::led(data).shard_count(), Scope::held(data).shard_count());
+        excess.share(led.max(1), held.max(1))
+    }
+
+    /// Removes keys until the data is within the limit, or as many as it can at once.
+    fn remove(&mut self, data: &Data) -> Vec<BatchId> {
+        let (mut proposed, mut proposed_size) = (Vec::new(), Amount::default());
+        while proposed.len() < BATCHES && !data.shutdown.is_requested() {
+            // Asked each time: clients write and delete during a search.
+            let excess = self.excess(data).above(proposed_size);
+            let Some(policy) = self.policy.filter(|_| !excess.is_zero()) else { break };
+            let ranking = Ranking::new(&data.eviction.uses, &data.store, policy);
+            let Ok(removed) = remove_some(data, &mut self.walk, &ranking, excess) else { break };
+            let Removed { batches, keys, size, collections } = removed;
+            // Victims may be outdated. A search before all are tried would count as a barren round.
+            if keys == 0 && !self.walk.has_victims() && !self.search(data, &ranking) {
+                break;
+            }
+            proposed.extend(batches);
+            self.removed += keys;
+            self.collections.extend(collections);
+            proposed_size = proposed_size.plus(size);
+        }
+        proposed
+    }
+
+    /// Called when the batches of a step have completed.
+    fn completed(&mut self, data: &Data, is_committed: bool) {
+        let removed = std::mem::take(&mut self.removed);
+        if is_committed && removed > 0 {
+            data.eviction.evicted.fetch_add(removed, Ordering::Relaxed);
+            self.barren_rounds = 0;
+            data.limit.forget_search();
+        }
+    }
+
+    /// Whether the leaders of other shards had their time to evict keys.
+    fn has_waited_in_vain(&self, data: &Data) -> bool {
+        let is_over = |since| clock::monotonic().saturating_sub(since) >= OTHER_LEADERS;
+        data.exceeds_limit() || self.waiting_since.is_some_and(is_over)
+    }
+
+    /// Searches for victims. Returns false if nothing can be evicted at the moment.
+    fn search(&mut self, data: &Data, ranking: &Ranking) -> bool {
+        // A new round would choose the keys that are on their way out, or that were just in use.
+        let is_too_soon =
+            self.removed > 0 || (self.has_searched && self.barren_rounds > QUICK_ROUNDS);
+        if is_too_soon && self.walk.is_between_rounds() {
+            return false;
+        }
+        self.has_searched = true;
+        let round = *self.round.get_or_insert_with(|| Search {
+            began: clock::monotonic(),
+            version: data.store.last_version(),
+        });
+        match self.walk.step(data, ranking, self.barren_rounds) {
+            Ok(Step::Within) => true,
+            Ok(Step::AtEnd { met }) => {
+                self.round = None;
+                if self.removed > 0 {
+                    return true;
+                }
+                self.barren_rounds += 1;
+                if !met.own || self.barren_rounds >= BARREN_ROUNDS {
+                    self.barren_rounds = 0;
+                    if !met.foreign || self.has_waited_in_vain(data) {
+                        data.limit.refuse_after(data, round);
+                    }
+                    return false;
+                }
+                true
+            }
+            Err(_closed) => false,
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! The size that `maxmemory` limits: the [footprint] of the live keys of clients.
+//!
+//! ```text
+//!  the store reports each record that comes or goes ─┬─ key ─────▶ sum of its keyspace
+//!                                                    │                 ▲ while it has a root
+//!                                                    └─ element ─▶ sum of its collection
+//! ```
+//!
+//! So the elements of a deleted collection stop counting with the removal of its root. The sums exist
+//! only while there is a limit. After a start, one pass over the log builds them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aryavarth::{KeyspaceKind, KeyspaceNumber, Meter, Sequence, ValueTag, Weighed, Weight};
+use aryavarth_topology::CHANGES;
+use aryavarth_topology::reserved::is_reserved;
+use aryavarth_types::elements::CollectionId;
+use aryavarth_types::footprint::{self, Measured};
+use parking_lot::Mutex;
+
+use crate::databases::Databases;
+
+/// The sizes of keyspaces and of large collections.
+#[derive(Debug)]
+pub struct DataSize(Mutex<Sums>);
+
+#[derive(Debug, Default)]
+struct Sums {
+    /// The size of the keyspace of each database. Other keyspaces do not count.
+    keyspaces: BTreeMap<KeyspaceNumber, u64>,
+    /// The sum of `keyspaces`.
+    total: u64,
+    /// The highest `total` after any batch.
+    peak: u64,
+    /// Not a hash table, whose growth would stop the writers.
+    collections: BTreeMap<u128, Collection>,
+    /// The collections that have elements, but no root.
+    rootless: BTreeSet<u128>,
+}
+
+/// What is known of a large collection.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Collection {
+    /// The size of its elements.
+    pub bytes: u64,
+    /// Number of the records of its elements.
+    pub records: u64,
+    /// The version of the newest element that was written.
+    pub version: Sequence,
+    /// Number of keys with its root. Two while it is renamed.
+    roots: u16,
+    /// The keyspace of the newest root.
+    keyspace: Option<KeyspaceNumber>,
+    /// The keyspace of its elements.
+    elements: Option<KeyspaceNumber>,
+}
+
+impl DataSize {
+    pub fn new(databases: &Databases) -> DataSize {
+        let keyspaces = databases.all().map(|it| (databases.keyspace(it).number(), 0)).collect();
+        DataSize(Mutex::new(Sums { keyspaces, ..Sums::default() }))
+    }
+
+    /// The size of all databases. Too low while the store [counts](aryavarth::KvStore::is_counting).
+    pub fn total(&self) -> u64 {
+        self.0.lock().total
+    }
+
+    /// Returns the highest [`total`](DataSize::total) since the start of the server.
+    pub fn peak(&self) -> u64 {
+        self.0.lock().peak
+    }
+
+    pub fn collection(&self, id: CollectionId) -> Option<Collection> {
+        self.0.lock().collections.get(&id.to_bits()).copied()
+    }
+
+    /// Up to `most` collections that are deleted, or not complete yet. Their elements do not count for
+    /// `maxmemory`, but they are in the index and on the disk.
+    pub fn rootless(&self, most: usize) -> Vec<CollectionId> {
+        self.0.lock().rootless.iter().take(most).map(|id| CollectionId::from_bits(*id)).collect()
+    }
+}
+
+impl Sums {
+    /// Adds a record if `sign` is 1, and subtracts it if that is -1.
+    fn count(&mut self, weight: &Weight, sign: i16) {
+        let bytes = weight.bytes as i64 * i64::from(sign);
+        if weight.kind == KeyspaceKind::Hashed {
+            self.add(weight.keyspace, bytes);
+        }
+        let Some(id) = weight.group else { return };
+        self.change_collection(id, |collection| match weight.kind {
+            KeyspaceKind::Hashed => {
+                collection.roots = collection.roots.saturating_add_signed(sign);
+                if sign > 0 {
+                    collection.keyspace = Some(weight.keyspace);
+                }
+            }
+            _ => {
+                collection.bytes = collection.bytes.saturating_add_signed(bytes);
+                collection.records = collection.records.saturating_add_signed(sign.into());
+                collection.version = collection.version.max(weight.version);
+                collection.elements = Some(weight.keyspace);
+            }
+        });
+    }
+
+    fn add(&mut self, keyspace: KeyspaceNumber, bytes: i64) {
+        let Some(sum) = self.keyspaces.get_mut(&keyspace) else { return };
+        self.total -= *sum;
+        *sum = sum.saturating_add_signed(bytes);
+        self.total += *sum;
+    }
+
+    /// Changes a collection, and the sum of the keyspace with its root.
+    fn change_collection(&mut self, id: u128, change: impl FnOnce(&mut Collection)) {
+        let collection = self.collections.entry(id).or_default();
+        let before = *collection;
+        change(collection);
+        let after = *collection;
+        for (collection, sign) in [(before, -1), (after, 1)] {
+            if let Some(keyspace) = collection.keyspace.filter(|_| collection.roots > 0) {
+                self.add(keyspace, collection.bytes as i64 * sign);
+            }
+        }
+        match [before, after].map(|it| it.roots == 0 && it.records > 0) {
+            [false, true] => _ = self.rootless.insert(id),
+            [true, false] => _ = self.rootless.remove(&id),
+            _ => {}
+        }
+        if (after.roots, after.bytes, after.records) == (0, 0, 0) {
+            self.collections.remove(&id);
+        }
+    }
+}
+
+impl Meter for DataSize {
+    fn covers(&self, keyspace: KeyspaceNumber) -> bool {
+        keyspace != CHANGES.number
+    }
+
+    fn longest_needed(&self, tag: ValueTag) -> usize {
+        footprint::longest_needed(tag)
+    }
+
+    fn weigh(&self, record: &Weighed<'_>) -> Weight {
+        let Weighed { keyspace, kind, key, tag, version, expires, length, value } = *record;
+        let measured = Measured { length, bytes: value };
+        let (bytes, collection) = match kind {
+            _ if is_reserved(key) => (0, None),
+            KeyspaceKind::Hashed => (
+                footprint::key(key, tag, measured) + footprint::deadline(expires.then_some(())),
+                CollectionId::of_record(tag, value),
+            ),
+            _ => (footprint::record(key, tag, measured), CollectionId::of_element(key)),
+        };
+        Weight { keyspace, kind, version, bytes, group: collection.map(CollectionId::to_bits) }
+    }
+
+    fn count(&self, removed: &[Weight], added: &[Weight]) {
+        let mut sums = self.0.lock();
+        removed.iter().for_each(|weight| sums.count(weight, -1));
+        added.iter().for_each(|weight| sums.count(weight, 1));
+        sums.peak = sums.peak.max(sums.total);
+    }
+
+    fn clear(&self, keyspace: KeyspaceNumber) {
+        let mut sums = self.0.lock();
+        let is_cleared = |it: &Collection| [it.keyspace, it.elements].contains(&Some(keyspace));
+        let cleared = sums.collections.iter().filter(|(_, it)| is_cleared(it)).map(|(id, _)| *id);
+        for id in cleared.collect::<Vec<u128>>() {
+            sums.change_collection(id, |collection| match collection.elements == Some(keyspace) {
+                true => (collection.bytes, collection.records) = (0, 0),
+                false => collection.roots = 0,
+            });
+        }
+        let cleared_bytes = sums.keyspaces.get_mut(&keyspace).map_or(0, std::mem::take);
+        sums.total -= cleared_bytes;
+    }
+
+    fn reset(&self) {
+        let mut sums = self.0.lock();
+        let keyspaces = sums.keyspaces.keys().map(|keyspace| (*keyspace, 0)).collect();
+        *sums = Sums { keyspaces, peak: sums.peak, ..Sums::default() };
+    }
+}

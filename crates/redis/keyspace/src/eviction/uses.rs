@@ -1,0 +1,295 @@
+//! How clients use keys: when they last did, or how often they do. The store keeps a mark of 5 bits for
+//! each key.
+//!
+//! ```text
+//!  lru, ttl, random   the number of a moment; 31 is now
+//!  lfu                a logarithmic counter
+//! ```
+//!
+//! Moments are renumbered while time passes, so 31 numbers cover days. Counters fade by one each minute,
+//! as in Redis. Both need a pass over all marks, which takes less than a hundredth of the time.
+
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::time::Duration;
+
+use aryavarth::{Keyspace, KvStore, MARKS, Sequence};
+use aryavarth_base::clock;
+use aryavarth_settings::EvictionPolicy;
+use parking_lot::Mutex;
+
+use super::timeline::{Point, Timeline};
+
+/// The number of the present moment. 0 is for keys that were not used since they were written.
+const NOW: u8 = MARKS as u8 - 1;
+/// Minimum time between two moments.
+const MOMENT: Duration = Duration::from_millis(50);
+/// Passes over all marks take at most one part in this many of the time.
+const PASS_SHARE: u32 = 100;
+/// How often counters fade.
+const FADING: Duration = Duration::from_secs(60);
+/// Number of writes whose times are known.
+const KNOWN_WRITES: usize = 64;
+
+/// What the marks of keys mean.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Kept {
+    #[default]
+    Nothing,
+    /// When the keys were last used.
+    Times,
+    /// How often the keys are used.
+    Counts,
+}
+
+impl Kept {
+    pub fn of(policy: EvictionPolicy) -> Kept {
+        match policy {
+            EvictionPolicy::NoEviction => Kept::Nothing,
+            EvictionPolicy::AllKeysLfu | EvictionPolicy::VolatileLfu => Kept::Counts,
+            _ => Kept::Times,
+        }
+    }
+
+    /// The time between two passes over the marks.
+    fn interval(self) -> Duration {
+        if self == Kept::Counts { FADING } else { MOMENT }
+    }
+}
+
+/// A period in which keys were used. The default precedes all others.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Moment {
+    /// In microseconds of the monotonic clock, plus 1.
+    pub began: u64,
+    /// The last write before its end.
+    pub last_version: Sequence,
+}
+
+/// The counters of Redis that 5 bits stand for. A new key has the first one.
+const COUNTERS: [u8; MARKS] = [
+    5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 17, 19, 21, 24, 27, 30, 34, 38, 43, 48, 54, 61, 69, 78,
+    88, 100, 120, 145, 175, 210, 255,
+];
+
+/// Number of uses after which Redis reaches a counter on average, with its default `lfu-log-factor`.
+const fn uses_of(counter: u8) -> u32 {
+    let above = counter as u32 - 5;
+    5 * above * above - 4 * above
+}
+
+#[derive(Default)]
+pub struct Uses {
+    kept: AtomicU8,
+    /// Whether a key was used in the present moment.
+    has_present: AtomicBool,
+    history: Mutex<History>,
+}
+
+struct History {
+    /// The ends of moments 1 to 30, without those that have not begun, and the last write of each.
+    moments: Timeline<Sequence>,
+    writes: Timeline<Sequence>,
+    next_pass: Duration,
+    /// Number of times that counters have faded.
+    fadings: u64,
+}
+
+impl Default for History {
+    fn default() -> History {
+        let (moments, writes) = (Timeline::new(usize::from(NOW) - 1), Timeline::new(KNOWN_WRITES));
+        History { moments, writes, next_pass: Duration::ZERO, fadings: 0 }
+    }
+}
+
+impl Uses {
+    #[inline]
+    pub fn kept(&self) -> Kept {
+        match self.kept.load(Ordering::Relaxed) {
+            0 => Kept::Nothing,
+            1 => Kept::Times,
+            _ => Kept::Counts,
+        }
+    }
+
+    /// Notes that a client has used a key.
+    #[inline]
+    pub fn note(&self, keyspace: &Keyspace, key: &[u8]) {
+        match self.kept() {
+            Kept::Nothing => {}
+            Kept::Times => {
+                if !self.has_present.load(Ordering::Relaxed) {
+                    self.has_present.store(true, Ordering::Relaxed);
+                }
+                keyspace.change_mark(key, |_| NOW);
+            }
+            Kept::Counts => keyspace.change_mark(key, counted),
+        }
+    }
+
+    /// Begins to keep something else. The marks so far mean nothing then.
+    pub fn keep(&self, kept: Kept, store: &KvStore) {
+        if self.kept() == kept {
+            return;
+        }
+        self.kept.store(Kept::Nothing as u8, Ordering::Relaxed);
+        store.forget_marks();
+        let mut history = self.history.lock();
+        *history = History::default();
+        let now = clock::monotonic();
+        history.writes.add(now, store.last_version());
+        history.next_pass = now + kept.interval();
+        self.kept.store(kept as u8, Ordering::Relaxed);
+    }
+
+    /// Lets the marks age. Called several times a second.
+    pub fn age(&self, store: &KvStore) {
+        let (mut history, now) = (self.history.lock(), clock::monotonic());
+        if now < history.next_pass {
+            return;
+        }
+        let new = match self.kept() {
+            Kept::Nothing => return,
+            Kept::Times => {
+                let version = store.last_version();
+                if history.writes.points().last().is_none_or(|last| last.value != version) {
+                    history.writes.add(now, version);
+                }
+                if !self.has_present.swap(false, Ordering::Relaxed) {
+                    history.next_pass = now + MOMENT;
+                    return;
+                }
+                history.begin_moment(now, version)
+            }
+            Kept::Counts => {
+                history.fadings += 1;
+                faded(history.fadings)
+            }
+        };
+        store.translate_marks(&new);
+        let took = clock::monotonic().saturating_sub(now);
+        history.next_pass = now + self.kept().interval().max(took * PASS_SHARE);
+    }
+
+    /// How long ago a key with this mark and version was last read or written. The longer ago, the less
+    /// precise: the result may be up to three quarters too short, and is never too long.
+    pub fn idle_time(&self, mark: u8, version: Sequence) -> Duration {
+        if version == Sequence(0) {
+            // Not committed yet.
+            return Duration::ZERO;
+        }
+        let history = self.history.lock();
+        let now = clock::monotonic();
+        let since = |at: Duration| now.saturating_sub(at);
+        let write = history.writes.points().iter().find(|point| point.value >= version);
+        let since_write = write.map_or(Duration::ZERO, |point| since(point.at));
+        since_write.min(match mark {
+            0 => Duration::MAX,
+            NOW => Duration::ZERO,
+            moment => history.end_of(moment).map_or(Duration::MAX, |end| since(end.at)),
+        })
+    }
+
+    /// The moment for which each mark stands.
+    pub fn moments(&self, store: &KvStore) -> [Moment; MARKS] {
+        let history = self.history.lock();
+        let mut moments = [Moment::default(); MARKS];
+        for mark in 1..=NOW {
+            let last_version = match mark {
+                NOW => Some(store.last_version()),
+                _ => history.end_of(mark).map(|end| end.value),
+            };
+            let began = history.end_of(mark - 1).map_or(0, |end| end.at.as_micros() as u64) + 1;
+            moments[usize::from(mark)] =
+                Moment { began, last_version: last_version.unwrap_or_default() };
+        }
+        moments
+    }
+}
+
+impl History {
+    /// Ends the present moment. Returns the new numbers of the moments.
+    fn begin_moment(&mut self, now: Duration, last_version: Sequence) -> [u8; MARKS] {
+        // The latest moment that has ended is 30, the one before it 29, and so on. If one is dropped, its
+        // keys belong to the next one, and earlier moments keep their numbers.
+        let last_kept = self.moments.add(now, last_version).map_or(0, |dropped| dropped as u8 + 1);
+        std::array::from_fn(|mark| {
+            let moment = mark as u8;
+            if moment <= last_kept { moment } else { moment - 1 }
+        })
+    }
+
+    /// When a moment ended.
+    fn end_of(&self, moment: u8) -> Option<Point<Sequence>> {
+        let points = self.moments.points();
+        let from_end = usize::from(NOW - moment);
+        Some(points[points.len().checked_sub(from_end)?])
+    }
+}
+
+/// The mark after another use. The higher a counter, the less likely it grows.
+fn counted(mark: u8) -> u8 {
+    let mark = usize::from(mark).min(MARKS - 1);
+    let Some(next) = COUNTERS.get(mark + 1) else { return mark as u8 };
+    let uses = uses_of(*next) - uses_of(COUNTERS[mark]);
+    mark as u8 + u8::from(fastrand::u32(..uses) == 0)
+}
+
+/// The marks after counters have faded by one, for the time with this number. Where two marks are
+/// several counters apart, they fade every so many times.
+fn faded(time: u64) -> [u8; MARKS] {
+    std::array::from_fn(|mark| {
+        let Some(lower) = mark.checked_sub(1) else { return 0 };
+        let distance = u64::from(COUNTERS[mark] - COUNTERS[lower]);
+        if time.is_multiple_of(distance) { lower as u8 } else { mark as u8 }
+    })
+}
+
+/// The counter that Redis would show for a key with this mark.
+pub fn frequency(mark: u8) -> u8 {
+    COUNTERS[usize::from(mark).min(MARKS - 1)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counters_grow_like_those_of_redis_and_fade() {
+        fastrand::seed(7);
+        // The averages of redis-benchmark in the documentation of Redis, with the default factor.
+        for (uses, least, most) in [(1, 6, 6), (100, 7, 13), (1000, 14, 25), (100_000, 100, 200)] {
+            let mark = (0..uses).fold(0, |mark, _| counted(mark));
+            assert!((least..=most).contains(&frequency(mark)), "{uses}: {}", frequency(mark));
+        }
+        let mut mark = MARKS as u8 - 1;
+        for time in 1..=250 {
+            mark = faded(time)[usize::from(mark)];
+        }
+        assert!(frequency(mark) < 60, "{}", frequency(mark));
+        assert_eq!((counted(31), faded(1)[0]), (31, 0));
+    }
+
+    #[test]
+    fn moments_are_renumbered_as_they_pass() {
+        let mut history = History::default();
+        // A key for each second, used in it, and none later.
+        let mut marks: Vec<u8> = Vec::new();
+        const SECONDS: u64 = 5000;
+        for second in 1..=SECONDS {
+            marks.push(NOW);
+            let new = history.begin_moment(Duration::from_secs(second), Sequence(second));
+            marks.iter_mut().for_each(|mark| *mark = new[usize::from(*mark)]);
+        }
+        for (second, mark) in (1..).zip(&marks) {
+            let (idle, known) = (SECONDS - second, history.end_of(*mark).unwrap().at);
+            let shown = SECONDS - known.as_secs();
+            assert!(shown <= idle && idle <= shown * 4 + 4, "{idle} seconds are shown as {shown}");
+        }
+        assert_eq!(
+            history.begin_moment(Duration::from_secs(SECONDS + 1), Sequence(0))[0],
+            0,
+            "not used"
+        );
+    }
+}

@@ -1,0 +1,235 @@
+//! Lists the keys of a database: all that match a pattern, or a page of them.
+
+use std::cell::Cell;
+use std::ops::ControlFlow;
+
+use crate::Data;
+use aryavarth::{EntryRef, Error, ScanPosition};
+use aryavarth_resp::{CountedItems, Reply};
+use aryavarth_types::glob::{self, Pattern, Prefix, TooComplex};
+use aryavarth_types::integer;
+use aryavarth_types::types::ValueType;
+
+use super::{Asker, LONGEST_STEP, each_entry, each_key_of_snapshot, offload};
+use crate::Context;
+use crate::error::CommandResult;
+use crate::handles::context::Mode;
+use crate::handles::uncommitted::View;
+use crate::scope::Scope;
+
+/// Number of bits of a cursor that are the position. Its mark takes 16 more, so a cursor fits
+/// into a double, as in JavaScript and Lua.
+pub const POSITION_BITS: u32 = 36;
+/// The highest `COUNT` that the worker serves itself; above it, a job does.
+const AT_ONCE: usize = 1000;
+/// A call reads at most this many further keys for each one that it is asked for, to fill its page.
+const SPARE_READS: usize = 9;
+/// In a store with more keys, a job serves every call: each sorts one table of the index, 1/4096 of
+/// all keys.
+const LARGE_STORE: u64 = 1 << 24;
+
+/// Replies with all keys that match a pattern, from a snapshot if possible.
+pub fn show_matching(
+    cx: &mut Context<'_, '_>,
+    pattern: &[u8],
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let scope = cx.scope_of_pattern(pattern)?;
+    if let Prefix::Exact(key) = glob::prefix(pattern) {
+        // One lookup rather than one of every key.
+        cx.turn_to(key);
+        let found = scope.has(key) && cx.exists(key)?;
+        reply.array(usize::from(found));
+        if found {
+            reply.bulk(key);
+        }
+        return Ok(());
+    }
+    let matches = Matches::new(Some(pattern))?;
+    expect_keys(cx, &matches, cx.keyspace().estimated_len())?;
+    let view = View::of(cx);
+    let asker = Asker::of(cx);
+    offload(cx, reply, move |data, reply| {
+        view.await_commit(data)?;
+        let now = data.store.now();
+        let accept = |key: &[u8]| scope.has(key) && matches.accept(key);
+        let mut found = CountedItems::new(reply);
+        let add = |key: &[u8]| {
+            if accept(key) {
+                found.add().bulk(key);
+            }
+        };
+        // A transaction needs no snapshot: it keeps other writers out. A snapshot lists hidden keys.
+        let wants_snapshot = asker.mode == Mode::Single && asker.hidden_until.is_none();
+        let is_complete = wants_snapshot && each_key_of_snapshot(data, &asker, add)?;
+        if !is_complete {
+            found = CountedItems::new(reply);
+            view.uncommitted(now).filter(|key| accept(key)).for_each(|key| found.add().bulk(key));
+            each_entry(data, &asker, |entry| {
+                if view.fate(entry.key, now).is_none() && accept(entry.key) {
+                    found.add().bulk(entry.key);
+                }
+                ControlFlow::Continue(())
+            })?;
+        }
+        found.write_array(reply);
+        Ok(())
+    })
+}
+
+/// Moves a script or a transaction off its worker, if it would compare too many keys there.
+fn expect_keys(cx: &mut Context<'_, '_>, matches: &Matches, count: u64) -> CommandResult {
+    match cx.mode {
+        Mode::Single => Ok(()),
+        Mode::Transaction if matches.is_slow() => cx.work().expect_much(),
+        Mode::Transaction => cx.work().expect_elements(count),
+    }
+}
+
+/// The keys that one call of `SCAN` asks for.
+pub struct Scan {
+    pub from: ScanPosition,
+    pub count: usize,
+    pub pattern: Option<Vec<u8>>,
+    pub types: Types,
+    pub on_corruption: OnCorruption,
+    /// Added to the number of the next position, to make a cursor of it.
+    pub cursor_base: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum OnCorruption {
+    /// Leaves out the key. An error has no cursor, so the client could not reach later keys.
+    Skip,
+    Fail,
+}
+
+/// The types that `TYPE` selects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Types {
+    All,
+    One(ValueType),
+    /// The name is no type. As in Redis, this is no error.
+    None,
+}
+
+impl Types {
+    fn accept(self, found: Option<ValueType>) -> bool {
+        match self {
+            Types::All => true,
+            Types::One(value_type) => found == Some(value_type),
+            Types::None => false,
+        }
+    }
+}
+
+/// Replies with the next cursor and some keys.
+pub fn show_page(
+    cx: &mut Context<'_, '_>,
+    scope: Scope,
+    asked: Scan,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let (matches, stored) =
+        (Matches::new(asked.pattern.as_deref())?, cx.keyspace().estimated_len());
+    let count = stored.min(asked.count as u64);
+    expect_keys(cx, &matches, count)?;
+    let (view, asker) = (View::of(cx), Asker::of(cx));
+    let is_short = asked.count.max(spare_reads(cx.data(), &asked)) <= AT_ONCE
+        && stored <= LARGE_STORE
+        && !matches.is_slow();
+    if is_short && !view.has_to_wait() {
+        let page = || go_over((cx.data(), &asker), &view, &scope, (&asked, &matches), reply);
+        return cx.access.attempt.waiting().during(page);
+    }
+    offload(cx, reply, move |data, reply| {
+        view.await_commit(data)?;
+        go_over((data, &asker), &view, &scope, (&asked, &matches), reply)
+    })
+}
+
+/// Maximum number of keys that a call reads instead of expired ones, and of those of other nodes' shards.
+fn spare_reads(data: &Data, asked: &Scan) -> usize {
+    let most = asked.count.saturating_mul(SPARE_READS);
+    if data.is_sharded() { most } else { most.min(AT_ONCE) }
+}
+
+/// Serves one call. Writes nothing if it fails.
+fn go_over(
+    (data, asker): (&Data, &Asker),
+    view: &View,
+    scope: &Scope,
+    (asked, matches): (&Scan, &Matches),
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let accept =
+        |key: &[u8], found| asked.types.accept(found) && scope.has(key) && matches.accept(key);
+    let (now, is_first) = (data.store.now(), asked.from == ScanPosition::START);
+    let mut found = CountedItems::new(reply);
+    if is_first {
+        let shown = view.typed(now).filter(|(key, found)| accept(key, *found));
+        shown.for_each(|(key, _)| found.add().bulk(key));
+    }
+    // As in Redis, the keys that `MATCH` and `TYPE` reject count for the page.
+    let missing = Cell::new(asked.count);
+    let mut show = |entry: EntryRef<'_>| {
+        let is_there = match view.fate(entry.key, now) {
+            None => true,
+            // Shown above, in the first call.
+            Some(is_there) => is_there && !is_first,
+        };
+        if is_there && asker.sees(&entry) && scope.has(entry.key) {
+            missing.set(missing.get().saturating_sub(1));
+            if accept(entry.key, ValueType::of(entry.tag, entry.value)) {
+                found.add().bulk(entry.key);
+            }
+        }
+    };
+    let (mut next, mut left) = (Some(asked.from), asked.count);
+    let (mut spare, mut factor) = (spare_reads(data, asked), 1_usize);
+    while let (Some(position), step @ 1..) = (next, left.min(LONGEST_STEP)) {
+        if position != asked.from {
+            asker.check(data)?;
+        }
+        let scanned = asker.keyspace.scan(position, step, &mut show)?;
+        if let Some(error) = scanned.corruption {
+            if asked.on_corruption == OnCorruption::Fail || matches!(error, Error::NotInMemory) {
+                return Err(error.into());
+            }
+            tracing::error!(%error, "SCAN left out a key that cannot be read");
+        }
+        (next, left) = (scanned.next, left - step);
+        if left == 0 {
+            // Each step sorts a table of the index, so the steps grow.
+            left = missing.get().saturating_mul(factor).min(spare);
+            (spare, factor) = (spare - left, factor.saturating_mul(2));
+        }
+    }
+    reply.array(2);
+    let cursor = next.map_or(0, |next| asked.cursor_base + next.number());
+    reply.bulk(integer::Text::of_u64(cursor).as_bytes());
+    found.write_array(reply);
+    Ok(())
+}
+
+/// A pattern that keys are compared with; `None` accepts all.
+#[derive(Clone, Default)]
+pub struct Matches(Option<Pattern>);
+
+impl Matches {
+    /// # Errors
+    /// If the pattern is too complex.
+    pub fn new(pattern: Option<&[u8]>) -> Result<Matches, TooComplex> {
+        let pattern = pattern.filter(|pattern| glob::prefix(pattern) != Prefix::Every);
+        pattern.map(Pattern::of_client).transpose().map(Matches)
+    }
+
+    /// Whether comparisons with long names take too long for a worker.
+    pub fn is_slow(&self) -> bool {
+        self.0.as_ref().is_some_and(Pattern::is_slow)
+    }
+
+    pub fn accept(&self, key: &[u8]) -> bool {
+        self.0.as_ref().is_none_or(|pattern| pattern.matches(key))
+    }
+}

@@ -1,0 +1,165 @@
+//! The commands for a change of a stream, from a comparison of what a command has loaded with what it saves.
+//!
+//! ```text
+//!  entries     XADD with its id, XTRIM MAXLEN, XDEL; XSETID if the counters still differ
+//!  groups      XGROUP CREATE, DESTROY, SETID, CREATECONSUMER, DELCONSUMER
+//!  pending     XCLAIM … TIME … RETRYCOUNT … FORCE JUSTID, XACK; released entries have the consumer ""
+//!  producers   XCFGSET, XIDMPRECORD
+//! ```
+//!
+//! As in Redis, a replica does not learn when a consumer was last seen. Nor does it count repeated messages.
+
+use std::collections::BTreeSet;
+
+use aryavarth::UnixMillis;
+use aryavarth_resp::{Command, cmd};
+use aryavarth_types::stream::{DeletionPolicy, Group, Producers, Stream, StreamId};
+
+use super::Description;
+use crate::changes::records;
+use crate::handles::stream::Loaded;
+
+/// Maximum number of entries of a stream that is sent whole, if trimming has left gaps. A longer one gets
+/// another `max-deleted-entry-id` on a replica instead.
+const MAX_RESENT: usize = 1000;
+
+impl Description<'_> {
+    /// An entry is added, and nothing else changes.
+    pub fn add_entry(&mut self, id: StreamId, fields: &[&[u8]]) {
+        self.add_with(self.begin("XADD").arg(id.to_string()), fields);
+    }
+
+    /// The stream was `loaded`, and is `stream` now.
+    pub fn change_stream(&mut self, loaded: &Loaded, stream: &Stream<'_>) {
+        self.change_entries(loaded, stream);
+        self.change_producers(&loaded.stream, stream);
+        let (Some(old), Some(new)) = (loaded.stream.groups(), stream.groups()) else {
+            return self.give_up();
+        };
+        for name in old.keys().filter(|name| !new.contains_key(*name)) {
+            self.add(self.begin_group("DESTROY", name));
+        }
+        for (name, group) in &new {
+            let old = old.get(name);
+            let position = |group: &Group| (group.last_id, group.entries_read);
+            if old.map(position) != Some(position(group)) {
+                let command =
+                    self.begin_group(if old.is_some() { "SETID" } else { "CREATE" }, name);
+                let read = group.entries_read.and_then(|read| i64::try_from(read).ok());
+                let command = command.arg(group.last_id.to_string()).arg("ENTRIESREAD");
+                self.add(command.arg(read.unwrap_or(-1).to_string()));
+            }
+            self.change_group(name, old.unwrap_or(&Group::default()), group, stream);
+        }
+    }
+
+    fn change_entries(&mut self, Loaded { stream: old, trimming }: &Loaded, new: &Stream<'_>) {
+        // What a replica has after the commands so far.
+        let (mut last_id, mut added, mut deleted) =
+            (old.last_id, old.entries_added, old.max_deleted_id);
+        let mut length = old.count();
+        let first = old.last_id.next().filter(|_| new.last_id > old.last_id);
+        for entry in first.into_iter().flat_map(|first| new.range(first, StreamId::MAX)) {
+            let add = self.begin("XADD").arg(entry.id.to_string());
+            self.add_with(add, entry.fields().map(|field| field.text()));
+            (last_id, added, length) = (entry.id, added.wrapping_add(1), length + 1);
+        }
+        if length != new.count() {
+            let removed = match trimming {
+                None => removed_ids(old, new),
+                Some(DeletionPolicy::Acknowledged) => {
+                    let (removed, first) = (removed_ids(old, new), new.first().map(|it| it.id));
+                    let has_gap = first.is_some_and(|first| removed.last() > Some(&first));
+                    if has_gap { removed } else { BTreeSet::new() }
+                }
+                Some(_) => BTreeSet::new(),
+            };
+            match removed.last() {
+                None => self.add(self.begin("XTRIM").arg("MAXLEN").number(new.count() as u64)),
+                Some(last) => deleted = deleted.max(*last),
+            }
+            self.add_with(self.begin("XDEL"), removed.iter().map(StreamId::to_string));
+        }
+        // `XSETID` cannot say that no entry was deleted.
+        if deleted != new.max_deleted_id
+            && new.max_deleted_id == StreamId::MIN
+            && new.count() <= MAX_RESENT
+        {
+            return self.give_up();
+        }
+        if (last_id, added, deleted) != (new.last_id, new.entries_added, new.max_deleted_id) {
+            let set = self.begin("XSETID").arg(new.last_id.to_string());
+            let set = set.arg("ENTRIESADDED").number(new.entries_added.min(i64::MAX as u64));
+            self.add(set.arg("MAXDELETEDID").arg(new.max_deleted_id.to_string()));
+        }
+    }
+
+    fn change_producers(&mut self, old: &Stream<'_>, stream: &Stream<'_>) {
+        let Some(new) = &stream.producers else { return };
+        let unused = Producers::default();
+        let old = old.producers.as_deref().unwrap_or(&unused);
+        if new.retention != old.retention {
+            let set = self.begin("XCFGSET").arg("IDMP-DURATION").number(new.retention.seconds);
+            self.add(set.arg("IDMP-MAXSIZE").number(new.retention.max_size));
+        }
+        for (message, id) in new.ids.iter().filter(|(it, id)| old.ids.get(it) != Some(id)) {
+            // The command has trimmed its own entry, and `XIDMPRECORD` needs it.
+            if stream.entry(*id).is_none() {
+                return self.give_up();
+            }
+            let record = self.begin("XIDMPRECORD").arg(&message.producer).arg(&message.name);
+            self.add(record.arg(id.to_string()));
+        }
+    }
+
+    /// Describes the consumers and the pending entries of a group.
+    fn change_group(&mut self, name: &[u8], old: &Group, new: &Group, stream: &Stream<'_>) {
+        for consumer in
+            new.consumers.iter().filter(|it| !it.is_holder() && old.find(&it.name).is_err())
+        {
+            self.add(self.begin_group("CREATECONSUMER", name).arg(&consumer.name));
+        }
+        let changed = new.pending.iter().filter(|(id, _)| delivery(new, id) != delivery(old, id));
+        let mut changed: Vec<_> = changed.collect();
+        // A replica numbers the releases itself.
+        changed.sort_by_key(|(_, pending)| pending.delivered_at);
+        for (id, pending) in changed {
+            let (owner, at) = (new.owner(pending), pending.delivered_at.max(0).unsigned_abs());
+            // For a deleted entry, `XCLAIM` of Redis is an acknowledgement.
+            if owner.is_none() && stream.entry(*id).is_none() && stream.count() <= MAX_RESENT {
+                self.give_up();
+            }
+            if self.has_given_up() {
+                return;
+            }
+            let at = owner.map_or(at, |_| records::time_of_day(self.store, UnixMillis(at)));
+            let claim = self.begin("XCLAIM").arg(name).arg(owner.unwrap_or_default()).arg("0");
+            let claim = claim.arg(id.to_string()).arg("TIME").number(at).arg("RETRYCOUNT");
+            self.add(claim.arg(pending.deliveries.to_string()).arg("FORCE").arg("JUSTID"));
+        }
+        let acknowledged = old.pending.keys().filter(|id| !new.pending.contains_key(id));
+        self.add_with(self.begin("XACK").arg(name), acknowledged.map(StreamId::to_string));
+        for consumer in old.consumers.iter().filter(|it| new.find(&it.name).is_err()) {
+            self.add(self.begin_group("DELCONSUMER", name).arg(&consumer.name));
+        }
+    }
+
+    fn begin_group(&self, subcommand: &str, group: &[u8]) -> Command {
+        cmd("XGROUP").arg(subcommand).arg(self.key).arg(group)
+    }
+}
+
+/// The consumer of a pending entry, the time of its last delivery, and the number of deliveries.
+fn delivery<'g>(group: &'g Group, id: &StreamId) -> Option<(&'g [u8], i64, i64)> {
+    let pending = group.pending.get(id)?;
+    let consumer = group.consumers.get(pending.consumer)?;
+    Some((&consumer.name, pending.delivered_at, pending.deliveries))
+}
+
+/// The loaded entries of `old` that `new` does not have.
+fn removed_ids(old: &Stream<'_>, new: &Stream<'_>) -> BTreeSet<StreamId> {
+    let ids = |stream: &Stream<'_>| -> BTreeSet<StreamId> {
+        stream.range(StreamId::MIN, StreamId::MAX).map(|entry| entry.id).collect()
+    };
+    &ids(old) - &ids(new)
+}

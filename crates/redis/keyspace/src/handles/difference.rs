@@ -1,0 +1,201 @@
+//! The elements of a large collection that a command has changed.
+//!
+//! ```text
+//!  loaded   a=1  b=2       d=4
+//!  new      a=1  b=7  c=3          ─▶ replace b, add c, remove d
+//! ```
+
+use aryavarth_types::blocks::Arrival;
+use aryavarth_types::elements::{CollectionId, ElementList, Part, Scattered};
+use aryavarth_types::types::Collection;
+
+use super::batch_limits::ELEMENT_OVERHEAD;
+use super::elements::Elements;
+use super::selection::Selections;
+use crate::blocks::Change as ElementChange;
+use crate::error::{CommandError, CommandResult};
+
+/// The part and the suffix of an element.
+type Place<'e> = (Part, &'e [u8]);
+
+/// The elements of a collection. `None` if it must be one record.
+pub fn scatter<C: Collection>(value: &C) -> Option<ElementList> {
+    let mut elements = ElementList::default();
+    let scattered = value.scatter(&mut |part, suffix, value| elements.push(part, suffix, value));
+    elements.sort();
+    (scattered == Scattered::Yes).then_some(elements)
+}
+
+/// A changed element. It has no old value if it is added, and no new one if it is removed.
+struct Change<'e> {
+    place: Place<'e>,
+    old: Option<&'e [u8]>,
+    new: Option<&'e [u8]>,
+    /// Its place among the new elements in the order of the command, from 1.
+    number: Arrival,
+}
+
+/// The elements that differ between two states of a collection.
+pub struct Difference<'e> {
+    changes: Vec<Change<'e>>,
+    /// The arrival after which added elements get theirs, if they do.
+    after: Option<Arrival>,
+}
+
+impl<'e> Difference<'e> {
+    /// Compares elements, which must be in the order of their places.
+    pub fn between(
+        old: impl Iterator<Item = (Place<'e>, &'e [u8])>,
+        new: impl Iterator<Item = (Place<'e>, &'e [u8])>,
+    ) -> Difference<'e> {
+        Difference::numbered(old, new.map(|(place, value)| (place, value, Arrival(1))))
+    }
+
+    /// As [`between`](Difference::between), and keeps the order in which elements were added.
+    pub fn of_lists(old: &'e ElementList, new: &'e ElementList) -> Difference<'e> {
+        Difference::numbered(
+            old.iter(),
+            new.items().map(|(part, it)| ((part, it.suffix), it.value, it.arrival)),
+        )
+    }
+
+    fn numbered(
+        old: impl Iterator<Item = (Place<'e>, &'e [u8])>,
+        new: impl Iterator<Item = (Place<'e>, &'e [u8], Arrival)>,
+    ) -> Difference<'e> {
+        let removal =
+            |(place, value)| Change { place, old: Some(value), new: None, number: Arrival::NONE };
+        let (mut old, mut changes) = (old.peekable(), Vec::new());
+        for (place, value, number) in new {
+            while let Some(removed) = old.next_if(|(other, _)| *other < place) {
+                changes.push(removal(removed));
+            }
+            let known = old.next_if(|(other, _)| *other == place).map(|(_, value)| value);
+            if known != Some(value) {
+                changes.push(Change { place, old: known, new: Some(value), number });
+            }
+        }
+        changes.extend(old.map(removal));
+        Difference { changes, after: None }
+    }
+
+    /// The elements that are added or replaced, with their values.
+    pub fn set(&self) -> impl Iterator<Item = (Place<'e>, &'e [u8])> {
+        self.changes.iter().filter_map(|it| Some((it.place, it.new?)))
+    }
+
+    /// How many more elements these parts have afterwards.
+    pub fn growth(&self, parts: &[Part]) -> i64 {
+        let changes = self.changes.iter().filter(|it| parts.contains(&it.place.0));
+        changes.map(|it| i64::from(it.new.is_some()) - i64::from(it.old.is_some())).sum()
+    }
+
+    /// Gives the added names arrivals that follow `last`. Returns the latest one.
+    pub fn number_arrivals(&mut self, last: Arrival) -> Arrival {
+        self.after = Some(last);
+        let added = self.changes.iter().filter(|it| it.old.is_none() && it.place.0 == Part::Names);
+        Arrival(last.0.saturating_add(added.map(|it| it.number.0).max().unwrap_or(0)))
+    }
+
+    /// Number of changes, and bytes of their keys and values.
+    fn size(&self) -> (usize, usize) {
+        let bytes = |it: &Change<'_>| it.place.1.len() + it.new.map_or(0, <[u8]>::len);
+        (self.changes.len(), self.changes.iter().map(bytes).sum())
+    }
+
+    /// Length of a value whose record needs as much room in a batch.
+    pub fn length(&self) -> usize {
+        let (changes, bytes) = self.size();
+        bytes + (changes + 2) * ELEMENT_OVERHEAD as usize
+    }
+}
+
+impl Selections<'_, '_, '_> {
+    /// Whether one batch can contain the difference.
+    pub(in crate::handles) fn has_room_for_difference(
+        &mut self,
+        key: &[u8],
+        id: CollectionId,
+        difference: &Difference<'_>,
+    ) -> Result<bool, CommandError> {
+        let (changes, mut bytes) = difference.size();
+        for part in difference.changes.chunk_by(|one, next| one.place.0 == next.place.0) {
+            let changed = part.iter().map(|it| (it.place.1, it.old.or(it.new).unwrap_or_default()));
+            bytes +=
+                Elements::in_all_parts(self.cx, id).bytes_of_blocks(part[0].place.0, changed)?;
+        }
+        // The root and the owner, which contains the key, may also be written.
+        Ok(changes == 0
+            || self.cx.limits().has_room_for_elements(changes + 2, bytes + 2 * key.len())?)
+    }
+
+    /// Writes the changed elements of the large collection at `key`.
+    pub(in crate::handles) fn write_difference<C: Collection>(
+        &mut self,
+        key: &[u8],
+        id: CollectionId,
+        difference: &Difference<'_>,
+    ) -> CommandResult {
+        let (changes, bytes) = difference.size();
+        if changes == 0 {
+            return Ok(());
+        }
+        self.cx.limits().check_elements(changes + 2, bytes + key.len())?;
+        let mut elements = Elements::of::<C>(self.cx, id);
+        for Change { place: (part, suffix), old, new, number } in &difference.changes {
+            match (old, new) {
+                (_, None) => elements.remove(*part, suffix)?,
+                (None, Some(value)) => {
+                    let after = difference.after.filter(|_| *part == Part::Names);
+                    let arrival =
+                        after.map_or(Arrival::NONE, |it| Arrival(it.0.saturating_add(number.0)));
+                    elements.change(*part, suffix, ElementChange::Add(value, arrival))?;
+                }
+                (Some(_), Some(value)) => elements.replace(*part, suffix, value)?,
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list(elements: &[(Part, &str, &str)]) -> ElementList {
+        let mut list = ElementList::default();
+        for (part, suffix, value) in elements {
+            list.push(*part, suffix.as_bytes(), value.as_bytes());
+        }
+        list.sort();
+        list
+    }
+
+    #[test]
+    fn a_difference_contains_only_changed_elements() {
+        use Part::{Names, Scores};
+        let old = [(Scores, "2b", ""), (Names, "b", "2"), (Names, "a", "1"), (Names, "d", "4")];
+        let new = [(Names, "c", "3"), (Names, "a", "1"), (Names, "b", "7"), (Scores, "7b", "")];
+        let (old, new) = (list(&old), list(&new));
+        let difference = Difference::between(old.iter(), new.iter());
+        let shown =
+            difference.changes.iter().map(|Change { place: (part, suffix), old, new, .. }| {
+                let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+                (*part, text(suffix), old.map(text), new.map(text))
+            });
+        let change = |part, suffix: &str, old: Option<&str>, new: Option<&str>| {
+            (part, suffix.to_owned(), old.map(str::to_owned), new.map(str::to_owned))
+        };
+        let expected = [
+            change(Names, "b", Some("2"), Some("7")),
+            change(Names, "c", None, Some("3")),
+            change(Names, "d", Some("4"), None),
+            change(Scores, "2b", Some(""), None),
+            change(Scores, "7b", None, Some("")),
+        ];
+        assert_eq!(shown.collect::<Vec<_>>(), expected);
+        assert_eq!(difference.size(), (5, "b7c3d2b7b".len()));
+        assert_eq!(difference.growth(&[Names, Scores]), new.len() as i64 - old.len() as i64);
+        assert!(Difference::between(old.iter(), old.iter()).changes.is_empty());
+    }
+}

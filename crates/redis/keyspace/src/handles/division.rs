@@ -1,0 +1,233 @@
+//! Writes whole values by elements: a root, and blocks of elements.
+//!
+//! ```text
+//!  open batch: elements ─ full ─▶ proposed │ elements ─ full ─▶ proposed │ elements, root ─▶ …
+//!                                                                                    ▲
+//!                                            from here on, commands see the collection
+//! ```
+//!
+//! The root is in the last batch, so the collection appears at once. The queue remains locked until
+//! then. If a batch fails, the log accepts none that follow, and the elements are removed like those of
+//! a deleted collection.
+//!
+//! In a transaction, and after the command has written something else, all effects must be in one batch.
+//! If they do not fit, the collection remains one record.
+
+use aryavarth::limits::MAX_VALUE_LENGTH;
+use aryavarth::{Effect, ValueTag, WriteBatch};
+use aryavarth_topology::Slot;
+use aryavarth_types::blocks::{Emit, Packer};
+use aryavarth_types::chunks;
+use aryavarth_types::elements::{
+    CollectionId, LONGEST_REWRITTEN, Part, Put, SHORTEST_DIVIDED, Scattered,
+};
+use aryavarth_types::types::{self, Division, ValueType, is_root};
+
+use super::batch_limits::ELEMENT_OVERHEAD;
+use super::changes::Change;
+use super::collections::{Collections, MALFORMED};
+use super::context::{Mode, Value};
+use super::elements::Elements;
+use super::encoding_limits;
+use super::write::Event;
+use crate::error::{CommandError, CommandResult};
+use crate::random::random;
+
+/// Maximum size of the records for all elements of a value, in bytes, if one batch contains them.
+const MAX_TOGETHER: u64 = 48 << 20;
+/// Number of elements, and their bytes, after which a batch is proposed.
+const MAX_PORTION: usize = 8192;
+const MAX_PORTION_BYTES: u64 = 4 << 20;
+
+/// Why a whole value is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Occasion {
+    /// It replaces the value of the key.
+    Whole,
+    /// A part of it has changed, unless the key is new.
+    Change,
+}
+
+impl Collections<'_, '_, '_> {
+    /// Writes a value of any type that another key had, or another program has sent. A large one is
+    /// stored by elements.
+    pub(super) fn put_whole(&mut self, key: &[u8], value: &Value, event: Event) -> CommandResult {
+        let Value { bytes, tag, expires_at } = value;
+        let Some(value_type) = ValueType::of(*tag, bytes).filter(|_| !is_root(*tag)) else {
+            return self.cx.put(key, value, &[event]);
+        };
+        let scatter = |put: &mut Put<'_>| match *tag {
+            ValueTag::PLAIN if !chunks::is_sparse(bytes) => None,
+            ValueTag::PLAIN => {
+                let pages = chunks::cut(bytes, chunks::PAGE);
+                pages.for_each(|(at, chunk)| put(Part::Chunks, &chunks::suffix(at), chunk));
+                Some(Division::new(Scattered::Yes, None))
+            }
+            tag => types::scatter(tag, bytes, put),
+        };
+        let mut scatter =
+            |put: &mut Put<'_>| scatter(put).unwrap_or(Division::new(Scattered::No, None));
+        match self.divide(key, value_type, (bytes.len(), Occasion::Whole), &mut scatter)? {
+            Some(root) => Change::whole(self.cx, key, value.effect()).write(self.cx, |cx| {
+                cx.put(key, &Value { expires_at: *expires_at, ..root }, &[event])
+            }),
+            None => self.cx.put(key, value, &[event]),
+        }
+    }
+
+    /// Writes the elements of a value of `length` bytes. Returns the root, which the caller must write
+    /// next, or `None` if the value must remain one record.
+    pub(in crate::handles) fn divide(
+        &mut self,
+        key: &[u8],
+        value_type: ValueType,
+        (length, occasion): (usize, Occasion),
+        scatter: &mut dyn FnMut(&mut Put<'_>) -> Division,
+    ) -> Result<Option<Value>, CommandError> {
+        let left = self.cx.limits().left_to_write(key, length);
+        if !self.is_worth_dividing(key, value_type, length, occasion)? {
+            return Ok(None);
+        }
+        let id = CollectionId::new(Slot::of(key), random());
+        self.cx.limits().check(key, id.root().len())?;
+        self.cx.charge_write(length)?;
+        // Two more records: the root and the owner.
+        let other = left + 2 * (key.len() as u64 + ELEMENT_OVERHEAD);
+        let division = match self.may_write_ahead() {
+            true => Some(self.scatter_ahead(id, scatter)?),
+            false => self.scatter_together(id, other, scatter),
+        };
+        let Some(division) = division.filter(|it| it.scattered == Scattered::Yes) else {
+            return Ok(None);
+        };
+        Ok(Some(Value { bytes: division.root(id), tag: value_type.root_tag(), expires_at: None }))
+    }
+
+    /// A value that is written once and read whole is cheapest as one record.
+    fn is_worth_dividing(
+        &mut self,
+        key: &[u8],
+        value_type: ValueType,
+        length: usize,
+        occasion: Occasion,
+    ) -> Result<bool, CommandError> {
+        Ok(match length {
+            SHORTEST_DIVIDED.. => length <= MAX_VALUE_LENGTH,
+            _ => {
+                length > LONGEST_REWRITTEN
+                    && occasion == Occasion::Change
+                    && self.cx.find_start(key, |_, _| ())?.is_some()
+                    && !encoding_limits::keep_order_longer(
+                        &self.cx.data().config().current(),
+                        value_type,
+                    )
+            }
+        })
+    }
+
+    /// Writes the elements into as many batches as they need.
+    fn scatter_ahead(
+        &mut self,
+        id: CollectionId,
+        scatter: &mut dyn FnMut(&mut Put<'_>) -> Division,
+    ) -> Result<Division, CommandError> {
+        let (mut packer, mut outcome, mut bytes) = (Packer::new(id), Ok(()), 0);
+        let division = scatter(&mut |part, suffix, value| {
+            if outcome.is_ok() {
+                bytes += suffix.len() + value.len() + ELEMENT_OVERHEAD as usize;
+                outcome = self
+                    .cx
+                    .charge_write(bytes)
+                    .and_then(|()| self.cx.limits().check_element(value.len()))
+                    .and_then(|()| self.write_ahead(|emit| packer.add(part, suffix, value, emit)));
+            }
+        });
+        outcome?;
+        self.write_ahead(|emit| packer.finish(division.compact, emit)).map(|()| division)
+    }
+
+    /// Writes the elements into the open batch, if it then has room for `other` bytes.
+    fn scatter_together(
+        &mut self,
+        id: CollectionId,
+        other: u64,
+        scatter: &mut dyn FnMut(&mut Put<'_>) -> Division,
+    ) -> Option<Division> {
+        let (mut packer, mut records, mut bytes) = (Packer::new(id), WriteBatch::new(), 0);
+        let mut emit = |key: &[u8], effect: Effect<'_>| _ = records.push(key, effect);
+        let division = scatter(&mut |part, suffix, value| {
+            bytes += (suffix.len() + value.len()) as u64 + ELEMENT_OVERHEAD;
+            if bytes <= MAX_TOGETHER {
+                packer.add(part, suffix, value, &mut emit);
+            }
+        });
+        if bytes > MAX_TOGETHER || !self.cx.limits().has_room(bytes + other, 0, 0) {
+            return None;
+        }
+        packer.finish(division.compact, &mut emit);
+        self.cx.work().note_new_elements();
+        let state = self.cx.queue();
+        records.operations().for_each(|it| state.stage_record(it.key, it.effect));
+        Some(division)
+    }
+
+    /// Whether the elements of a new collection may be in earlier batches than its root.
+    fn may_write_ahead(&self) -> bool {
+        self.cx.mode == Mode::Single && !self.cx.access.has_written
+    }
+
+    /// Adds records of a collection whose root is not written yet. Proposes the open batch whenever
+    /// that is large.
+    pub(in crate::handles) fn write_ahead(
+        &mut self,
+        write: impl FnOnce(&mut Emit<'_>),
+    ) -> CommandResult {
+        let mut outcome = Ok(());
+        write(&mut |key, effect| {
+            if outcome.is_err() {
+                return;
+            }
+            self.cx.work().note_new_elements();
+            let state = self.cx.queue();
+            state.stage_record(key, effect);
+            let (records, bytes) = state.gathered();
+            if self.may_write_ahead() && (records >= MAX_PORTION || bytes >= MAX_PORTION_BYTES) {
+                outcome = self.cx.limits().make_room();
+            }
+        });
+        Ok(outcome?)
+    }
+
+    /// The value of `from`, which was just read, as it is written to `to`. The elements of a large
+    /// collection are copied, so a string with few chunks keeps few. The caller must write the value
+    /// next. `None` if there is no value any more.
+    pub(crate) fn copy_of(
+        &mut self,
+        from: &[u8],
+        value: Value,
+        to: &[u8],
+    ) -> Result<Option<Value>, CommandError> {
+        if !is_root(value.tag) {
+            return Ok(Some(value));
+        }
+        let value = self.lock_root(from, value)?;
+        let Some(root) = value.as_ref().filter(|value| is_root(value.tag)) else {
+            return Ok(value);
+        };
+        let (source, copy) = (
+            CollectionId::of_root(&root.bytes).ok_or(MALFORMED)?,
+            CollectionId::new(Slot::of(to), random()),
+        );
+        self.cx.limits().check(to, root.bytes.len())?;
+        if !self.may_write_ahead() {
+            let (elements, bytes) = Elements::in_all_parts(self.cx, source).size()?;
+            if bytes > MAX_TOGETHER
+                || !self.cx.limits().has_room_for_elements(elements + 2, bytes as usize)?
+            {
+                return self.whole_value(from);
+            }
+        }
+        Elements::in_all_parts(self.cx, source).copy_to(copy)?;
+        Ok(Some(Value { bytes: copy.root_like(&root.bytes), ..*root }))
+    }
+}

@@ -1,0 +1,281 @@
+//! The handle of a JSON document, which is one record of text or a [tree].
+//!
+//! Changes stay in the handle until [`save`](Document::save), so a command can open several documents,
+//! and drop them after an error.
+
+mod nodes;
+
+use std::rc::Rc;
+
+use aryavarth::UnixMillis;
+use aryavarth_resp::cmd;
+use aryavarth_settings::KeyEvents;
+use aryavarth_topology::Slot;
+use aryavarth_types::elements::{CollectionId, LONGEST_REWRITTEN, SHORTEST_DIVIDED};
+use aryavarth_types::json::tree::{self, Container, Description, Excerpt, Place, Totals, Tree};
+use aryavarth_types::json::{self, Json};
+use aryavarth_types::module::MAX_BODY;
+use aryavarth_types::types::{ModuleType, ValueType};
+
+pub use self::nodes::Nodes;
+use self::nodes::OpenNodes;
+pub(super) use self::nodes::gather;
+use super::changes::{self, Change};
+use super::collections::MALFORMED;
+use super::context::Value;
+use super::division::Occasion;
+use super::value::find;
+use super::write::Event;
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+use crate::random::random;
+
+const TYPE: ValueType = ValueType::Module(ModuleType::of::<Json>());
+
+pub struct Document<'k> {
+    key: &'k [u8],
+    expires_at: Option<UnixMillis>,
+    content: Content<'k>,
+    written: Option<Written>,
+}
+
+enum Content<'k> {
+    Missing,
+    Text(Rc<Vec<u8>>),
+    Tree(OpenTree<'k>),
+}
+
+struct OpenTree<'k> {
+    nodes: OpenNodes,
+    totals: Totals,
+    stored_length: usize,
+    description: Description<'k>,
+}
+
+/// What the client has written. After a change of a part, more such changes are likely.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Written {
+    Whole,
+    Part,
+}
+
+impl<'k> Document<'k> {
+    pub fn open(cx: &mut Context<'_, '_>, key: &'k [u8]) -> Result<Document<'k>, CommandError> {
+        let Some(Value { mut bytes, tag, expires_at }) = find(cx, key, TYPE)? else {
+            return Ok(Document {
+                key,
+                expires_at: None,
+                content: Content::Missing,
+                written: None,
+            });
+        };
+        cx.work().expect_bytes(bytes.len())?;
+        let content = if let Some((id, totals)) = Totals::of_record(tag, &bytes) {
+            let room = if changes::are_wanted(cx) { key.len() + totals.length } else { 0 };
+            let (nodes, description) = (OpenNodes::of(id), Description::new(key, room));
+            Content::Tree(OpenTree { nodes, totals, stored_length: totals.length, description })
+        } else {
+            let length = json::text_of(tag, &bytes).ok_or(MALFORMED)?.len();
+            bytes.drain(..bytes.len() - length);
+            Content::Text(Rc::new(bytes))
+        };
+        Ok(Document { key, expires_at, content, written: None })
+    }
+
+    pub fn exists(&self) -> bool {
+        !matches!(self.content, Content::Missing)
+    }
+
+    /// The length of the text, in bytes.
+    pub fn length(&self) -> usize {
+        match &self.content {
+            Content::Missing => 0,
+            Content::Text(text) => text.len(),
+            Content::Tree(open) => open.totals.length,
+        }
+    }
+
+    /// The bytes of text that the handle has copied: none of a tree.
+    pub fn copied(&self) -> usize {
+        if let Content::Text(text) = &self.content { text.len() } else { 0 }
+    }
+
+    pub fn text(&mut self, cx: &mut Context<'_, '_>) -> Result<Rc<Vec<u8>>, CommandError> {
+        match &mut self.content {
+            Content::Missing => Err(CommandError::NoSuchKey),
+            Content::Text(text) => Ok(Rc::clone(text)),
+            Content::Tree(open) if self.written.is_some() => open.tree(cx).text().map(Rc::new),
+            Content::Tree(open) => gather(cx, open.nodes.id, open.totals).map(Rc::new),
+        }
+    }
+
+    /// For reading parts. `None` if the document is one text.
+    pub fn tree<'h, 'c, 's>(
+        &'h mut self,
+        cx: &'h mut Context<'c, 's>,
+    ) -> Option<Tree<Nodes<'h, 'c, 's>>> {
+        if let Content::Tree(open) = &mut self.content { Some(open.tree(cx)) } else { None }
+    }
+
+    /// See [`Tree::update`].
+    pub fn update<'t>(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        target: (Container, Vec<Place<'t>>),
+        excerpt: &Excerpt,
+        texts: (&'t [u8], &'t [u8]),
+    ) -> CommandResult {
+        let Content::Tree(open) = &mut self.content else { return Err(MALFORMED) };
+        let mut tree = Tree { nodes: open.nodes.with(cx), totals: open.totals };
+        tree.update(target, excerpt, texts, &mut open.description)?;
+        (open.totals, self.written) = (tree.totals, Some(Written::Part));
+        Ok(())
+    }
+
+    /// `text` must be compact, and repeat no name.
+    pub fn replace(&mut self, text: Vec<u8>, written: Written) {
+        (self.content, self.written) = (Content::Text(Rc::new(text)), Some(written));
+    }
+
+    /// Removes the key, and publishes `event` if it existed.
+    pub fn remove(self, cx: &mut Context<'_, '_>, event: &'static str) {
+        cx.remove_noting(self.key, &[(KeyEvents::MODULE, event)]);
+    }
+
+    /// Saves all documents, or none.
+    pub fn save_all(
+        cx: &mut Context<'_, '_>,
+        mut all: Vec<Self>,
+        event: &'static str,
+    ) -> CommandResult {
+        all.retain(|it| it.written.is_some());
+        // After the first write, the command can neither change its thread nor be refused memory.
+        let mut bytes = 0;
+        for document in &all {
+            bytes += match &document.content {
+                Content::Tree(open) if !open.lacks_description(cx) => open.nodes.changes().1,
+                _ => document.length(),
+            };
+        }
+        cx.work().expect_bytes(bytes)?;
+        cx.limits().check_all(all.iter().map(|it| (it.key, Json::record_length(it.copied()))))?;
+        cx.write_together(|cx| all.into_iter().try_for_each(|it| it.save(cx, event)))
+    }
+
+    /// If the document was written, stores it and publishes `event`. The key keeps its deadline.
+    pub fn save(self, cx: &mut Context<'_, '_>, event: &'static str) -> CommandResult {
+        let Document { key, expires_at, content, written } = self;
+        let mut writer = Writer { cx, key, expires_at, event: (KeyEvents::MODULE, event) };
+        match (content, written) {
+            (Content::Missing, _) | (_, None) => Ok(()),
+            (Content::Text(text), Some(written)) => writer.text(&text, written),
+            (Content::Tree(open), Some(_)) => writer.tree(open),
+        }
+    }
+}
+
+impl OpenTree<'_> {
+    fn tree<'h, 'c, 's>(&'h mut self, cx: &'h mut Context<'c, 's>) -> Tree<Nodes<'h, 'c, 's>> {
+        Tree { nodes: self.nodes.with(cx), totals: self.totals }
+    }
+
+    fn lacks_description(&self, cx: &Context<'_, '_>) -> bool {
+        self.description.commands.is_none() && changes::are_wanted(cx)
+    }
+}
+
+struct Writer<'h, 'c, 's> {
+    cx: &'h mut Context<'c, 's>,
+    key: &'h [u8],
+    expires_at: Option<UnixMillis>,
+    event: Event,
+}
+
+impl Writer<'_, '_, '_> {
+    fn text(&mut self, text: &[u8], written: Written) -> CommandResult {
+        let (key, length) = (self.key, Json::record_length(text.len()));
+        self.cx.limits().check(key, length)?;
+        let change = self.whole_change(text);
+        let mut root = None;
+        if length >= SHORTEST_DIVIDED {
+            root =
+                self.cx.collections().divide(key, TYPE, (length, Occasion::Whole), &mut |put| {
+                    tree::scatter(text, put)
+                })?;
+        } else if written == Written::Part && length > LONGEST_REWRITTEN {
+            let mut nodes = OpenNodes::of(CollectionId::new(Slot::of(key), random()));
+            let totals = Tree::build(nodes.with(self.cx), text)?;
+            if self.has_room(&nodes)? {
+                return self.put_nodes((&nodes, totals), change, |cx, key, root, event| {
+                    cx.put(key, &root, &[event])
+                });
+            }
+        }
+        let (bytes, tag) =
+            root.map_or_else(|| (Json::record(text), TYPE.tag()), |it| (it.bytes, it.tag));
+        let value = Value { bytes, tag, expires_at: self.expires_at };
+        change.write(self.cx, |cx| cx.put(key, &value, &[self.event]))
+    }
+
+    fn tree(&mut self, mut open: OpenTree<'_>) -> CommandResult {
+        let length = Json::record_length(open.totals.length);
+        // A document from before the store joined a cluster may be longer, but must not grow.
+        let is_exempt =
+            self.cx.data().cluster.is_some() && open.totals.length <= open.stored_length;
+        if length > self.cx.config().hot().max_value_length() && !is_exempt {
+            self.cx.limits().check(self.key, length)?;
+        }
+        if open.totals.length > MAX_BODY || !self.has_room(&open.nodes)? {
+            let text = open.tree(self.cx).text()?;
+            return self.text(&text, Written::Whole);
+        }
+        let change = match open.description.commands.take() {
+            Some(commands) => Change::partial(self.cx, self.key, |it| {
+                // The root is written even if no value differs, so some command must stand for it.
+                if commands.is_empty() {
+                    it.set_deadline(self.expires_at);
+                }
+                commands.into_iter().for_each(|command| it.add(command));
+            }),
+            None if changes::are_wanted(self.cx) => {
+                let text = open.tree(self.cx).text()?;
+                self.whole_change(&text)
+            }
+            None => Change::UNDESCRIBED,
+        };
+        self.put_nodes((&open.nodes, open.totals), change, |cx, key, root, event| {
+            cx.renew_root(key, root, event)
+        })
+    }
+
+    fn whole_change(&mut self, text: &[u8]) -> Change {
+        Change::partial(self.cx, self.key, |it| {
+            it.add(cmd("JSON.SET").arg(self.key).arg("$").arg(text))
+        })
+    }
+
+    /// Whether one batch can contain the changed nodes, the root and its owner.
+    fn has_room(&mut self, nodes: &OpenNodes) -> Result<bool, CommandError> {
+        let (count, bytes) = nodes.changes();
+        self.cx.work().expect_bytes(bytes)?;
+        self.cx.limits().has_room_for_elements(count + 3, bytes + 2 * self.key.len())
+    }
+
+    fn put_nodes(
+        &mut self,
+        (nodes, totals): (&OpenNodes, Totals),
+        change: Change,
+        put_root: fn(&mut Context<'_, '_>, &[u8], Value, Event) -> CommandResult,
+    ) -> CommandResult {
+        let root = Value {
+            bytes: totals.root(nodes.id),
+            tag: TYPE.root_tag(),
+            expires_at: self.expires_at,
+        };
+        self.cx.limits().check(self.key, root.bytes.len())?;
+        change.write(self.cx, |cx| {
+            nodes.stage(cx)?;
+            put_root(cx, self.key, root, self.event)
+        })
+    }
+}

@@ -1,0 +1,137 @@
+//! The nodes of a document while a command reads and changes them.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use aryavarth_types::elements::{CollectionId, MainParts, Part};
+use aryavarth_types::json::tree::{Gathered, Malformed, Meter, NodeNumber, Sink, Source, Totals};
+use aryavarth_types::list::End;
+
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+use crate::handles::collections::MALFORMED;
+use crate::handles::elements::Elements;
+
+const NODES: MainParts = MainParts::only(Part::Nodes);
+/// The work on so many bytes of nodes takes less than a millisecond.
+const SHORT_WORK: usize = 512 << 10;
+/// The lookup of a node takes about as long as the work on so many bytes.
+const WORK_OF_LOOKUP: usize = 256;
+/// The usual length of the text in a node, in bytes.
+const TEXT_OF_NODE: usize = 300;
+
+impl From<Malformed> for CommandError {
+    fn from(_: Malformed) -> CommandError {
+        MALFORMED
+    }
+}
+
+/// The nodes that a command has used.
+pub(super) struct OpenNodes {
+    pub id: CollectionId,
+    versions: BTreeMap<NodeNumber, Versions>,
+    /// In bytes, since the last check of the thread.
+    work: usize,
+}
+
+#[derive(Default)]
+struct Versions {
+    stored: Option<Rc<[u8]>>,
+    current: Option<Rc<[u8]>>,
+}
+
+impl OpenNodes {
+    pub fn of(id: CollectionId) -> OpenNodes {
+        OpenNodes { id, versions: BTreeMap::new(), work: 0 }
+    }
+
+    pub fn with<'h, 'c, 's>(&'h mut self, cx: &'h mut Context<'c, 's>) -> Nodes<'h, 'c, 's> {
+        Nodes { cx, open: self }
+    }
+
+    fn changed(&self) -> impl Iterator<Item = (&NodeNumber, &Versions)> {
+        self.versions.iter().filter(|(_, it)| it.stored != it.current)
+    }
+
+    /// Number of changed nodes, and their bytes.
+    pub fn changes(&self) -> (usize, usize) {
+        let lengths =
+            self.changed().map(|(_, it)| it.current.as_ref().map_or(0, |node| node.len()));
+        lengths.fold((0, 0), |(count, bytes), length| (count + 1, bytes + length))
+    }
+
+    pub fn stage(&self, cx: &mut Context<'_, '_>) -> CommandResult {
+        let mut elements = Elements::in_parts(cx, self.id, NODES);
+        self.changed().try_for_each(|(number, it)| match (&it.stored, &it.current) {
+            (None, Some(node)) => elements.add(Part::Nodes, &number.suffix(), node),
+            (Some(_), Some(node)) => elements.replace(Part::Nodes, &number.suffix(), node),
+            (_, None) => elements.remove(Part::Nodes, &number.suffix()),
+        })
+    }
+}
+
+pub struct Nodes<'h, 'c, 's> {
+    cx: &'h mut Context<'c, 's>,
+    open: &'h mut OpenNodes,
+}
+
+impl Meter for Nodes<'_, '_, '_> {
+    type Error = CommandError;
+
+    fn count(&mut self, bytes: usize) -> CommandResult {
+        self.open.work += WORK_OF_LOOKUP + bytes;
+        if self.open.work > SHORT_WORK {
+            self.open.work = 0;
+            self.cx.work().expect_much()?;
+        }
+        self.cx.reserve(bytes)
+    }
+}
+
+impl Source for Nodes<'_, '_, '_> {
+    type Bytes = Rc<[u8]>;
+
+    fn read(&mut self, number: NodeNumber) -> Result<Rc<[u8]>, CommandError> {
+        let node = match self.open.versions.get(&number) {
+            Some(versions) => versions.current.clone(),
+            None => {
+                self.cx.work().count_element()?;
+                let mut elements = Elements::in_parts(self.cx, self.open.id, NODES);
+                let key = elements.key(Part::Nodes, &number.suffix());
+                let node = elements.read(&key, |node| Rc::<[u8]>::from(node))?;
+                self.open
+                    .versions
+                    .insert(number, Versions { stored: node.clone(), current: node.clone() });
+                node
+            }
+        };
+        let node = node.ok_or(MALFORMED)?;
+        self.count(node.len()).map(|()| node)
+    }
+}
+
+impl Sink for Nodes<'_, '_, '_> {
+    fn write(&mut self, number: NodeNumber, node: Option<&[u8]>) -> CommandResult {
+        self.count(node.map_or(0, <[u8]>::len))?;
+        self.open.versions.entry(number).or_default().current = node.map(Rc::from);
+        Ok(())
+    }
+}
+
+/// The whole text of a stored tree, whose root is locked.
+pub(in crate::handles) fn gather(
+    cx: &mut Context<'_, '_>,
+    id: CollectionId,
+    totals: Totals,
+) -> Result<Vec<u8>, CommandError> {
+    cx.work().expect_bytes(totals.length)?;
+    cx.reserve(Gathered::memory(totals))?;
+    let (mut gathered, mut elements) = (Gathered::new(totals), Elements::in_parts(cx, id, NODES));
+    let walk = elements.walk(Part::Nodes, &[], Some(NodeNumber::END_OF_TEXT), End::Left);
+    let mut walk = walk.expecting(2 + totals.length / TEXT_OF_NODE);
+    while let Some(node) = walk.next(&mut elements)? {
+        gathered.add(node);
+    }
+    cx.reserve(totals.length)?;
+    Ok(gathered.text()?)
+}

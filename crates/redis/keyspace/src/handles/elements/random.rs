@@ -1,0 +1,74 @@
+//! Random elements of a large collection, without their ranks.
+//!
+//! This is rejection sampling: lots are drawn until one is not blank. Ranks would need a pass over all
+//! uncommitted changes for each command.
+
+use std::collections::BTreeSet;
+
+use aryavarth_types::elements::Element;
+use aryavarth_types::picks;
+use fastrand::Rng;
+
+use super::Elements;
+use crate::error::CommandError;
+use crate::random::generator;
+
+/// Number of draws in a row that do not count, after which the elements are found by rank instead.
+const MAX_MISSES: usize = 32;
+/// Maximum number of elements to search for in one version of the store. It frees no memory
+/// meanwhile.
+pub(super) const AT_ONCE: usize = 1024;
+
+/// `count` different elements, each with the same chance. All of them if there are fewer.
+pub fn sample(
+    elements: &mut Elements<'_, '_, '_>,
+    count: usize,
+) -> Result<Vec<Element>, CommandError> {
+    let length = elements.len()? as usize;
+    if count >= length {
+        return elements.all();
+    }
+    elements.cx.work().expect_elements(count as u64)?;
+    let mut random = generator();
+    // If more are wanted, most of the last draws would hit elements that were drawn before.
+    if count <= length / 2
+        && let Some(drawn) = draw(elements, count, &mut random)?
+    {
+        return elements.with_keys(drawn);
+    }
+    let places = picks::distinct(count, length, &mut random);
+    let places: Vec<u64> = places.into_iter().map(|place| place as u64).collect();
+    elements.at_places(&places)
+}
+
+/// Draws the keys of `count` different elements. `None` if too many lots were blank.
+fn draw(
+    elements: &mut Elements<'_, '_, '_>,
+    count: usize,
+    random: &mut Rng,
+) -> Result<Option<BTreeSet<Vec<u8>>>, CommandError> {
+    let (ranges, mut drawn, mut misses) = (elements.ranges(), BTreeSet::new(), 0);
+    while drawn.len() < count && misses < MAX_MISSES {
+        if !drawn.is_empty() {
+            elements.cx.access.reader.interrupted(|| ());
+        }
+        let wanted = count.min(drawn.len() + AT_ONCE);
+        elements.in_blocks(|blocks| {
+            let all = ranges
+                .iter()
+                .map(|(from, to)| blocks.lots((from, to)))
+                .collect::<Result<Vec<_>, _>>()?;
+            let total: u64 = all.iter().map(|lots| lots.count).sum();
+            while drawn.len() < wanted && misses < MAX_MISSES {
+                let mut lot = random.u64(..total.max(1));
+                let lots = all
+                    .iter()
+                    .find(|it| lot.checked_sub(it.count).map(|rest| lot = rest).is_none());
+                let key = lots.map_or(Ok(None), |lots| blocks.draw(lots, lot))?;
+                misses = if key.is_some_and(|key| drawn.insert(key)) { 0 } else { misses + 1 };
+            }
+            Ok(())
+        })?;
+    }
+    Ok((drawn.len() == count).then_some(drawn))
+}

@@ -1,0 +1,89 @@
+//! The sizes from which Redis stores a collection in another encoding, as `CONFIG SET` has changed them.
+//!
+//! The reply of `OBJECT ENCODING` follows the limits, and raised ones delay the division of a value.
+
+use std::sync::LazyLock;
+
+use aryavarth_settings::{Bytes, Config};
+use aryavarth_types::rdb::Object;
+use aryavarth_types::types::ValueType;
+
+static DEFAULTS: LazyLock<Limits> = LazyLock::new(|| Limits::of(&Config::default()));
+
+#[derive(PartialEq)]
+struct Limits {
+    hash: Listpack,
+    set: Listpack,
+    sorted_set: Listpack,
+    integers: usize,
+    list: i32,
+}
+
+/// The most entries of a listpack, and the maximum length of each.
+#[derive(PartialEq)]
+struct Listpack(usize, Bytes);
+
+impl Limits {
+    fn of(config: &Config) -> Limits {
+        Limits {
+            hash: Listpack(config.hash_max_listpack_entries, config.hash_max_listpack_value),
+            set: Listpack(config.set_max_listpack_entries, config.set_max_listpack_value),
+            sorted_set: Listpack(config.zset_max_listpack_entries, config.zset_max_listpack_value),
+            integers: config.set_max_intset_entries,
+            list: config.list_max_listpack_size,
+        }
+    }
+}
+
+impl Listpack {
+    fn holds(&self, count: usize, longest: Option<usize>) -> bool {
+        count <= self.0 && longest.unwrap_or_default() <= self.1.length()
+    }
+}
+
+/// Whether all limits have their defaults, which the stored encoding of a value assumes.
+pub(super) fn are_default(config: &Config) -> bool {
+    Limits::of(config) == *DEFAULTS
+}
+
+/// Whether Redis would keep the order of elements beyond the defaults. Blocks cannot, but one record does.
+pub(super) fn keep_order_longer(config: &Config, value_type: ValueType) -> bool {
+    let (limits, default) = (Limits::of(config), &*DEFAULTS);
+    let is_raised =
+        |own: &Listpack, default: &Listpack| !default.holds(own.0, Some(own.1.length()));
+    match value_type {
+        ValueType::Hash => is_raised(&limits.hash, &default.hash),
+        ValueType::Set => is_raised(&limits.set, &default.set),
+        _ => false,
+    }
+}
+
+/// The encoding of a collection with the current limits. `stored` is its encoding with the defaults.
+pub(super) fn encoding(config: &Config, stored: &'static str, object: &Object) -> &'static str {
+    let limits = Limits::of(config);
+    match object {
+        Object::Hash(fields) if stored.starts_with("listpack") => {
+            let longest = fields.iter().map(|field| field.name.len().max(field.value.len()));
+            if limits.hash.holds(fields.len(), longest.max()) { stored } else { "hashtable" }
+        }
+        Object::Set(members) if stored == "intset" && members.len() <= limits.integers => stored,
+        Object::Set(members) if stored != "hashtable" => {
+            let longest = members.iter().map(Vec::len).max();
+            if limits.set.holds(members.len(), longest) { "listpack" } else { "hashtable" }
+        }
+        Object::SortedSet(members) if stored == "listpack" => {
+            let longest = members.iter().map(|(member, _)| member.len()).max();
+            if limits.sorted_set.holds(members.len(), longest) { stored } else { "skiplist" }
+        }
+        Object::List(items) if stored == "listpack" => {
+            let size: usize = items.iter().map(|item| item.len() + 2).sum();
+            let is_small = match i64::from(limits.list) {
+                entries @ 0.. => items.len() as i64 <= entries.max(1),
+                // -1 is 4 KiB, -5 is 64 KiB.
+                class => size <= 2048 << class.unsigned_abs().min(5),
+            };
+            if is_small { stored } else { "quicklist" }
+        }
+        _ => stored,
+    }
+}

@@ -1,0 +1,240 @@
+//! A key with a value of any type.
+
+use std::time::Duration;
+
+use aryavarth::limits::MAX_KEY_LENGTH;
+use aryavarth::{EntryRef, UnixMillis, ValueTag};
+use aryavarth_resp::Reply;
+use aryavarth_settings::{KeyEvents, RdbFormat};
+use aryavarth_topology::{Database, Slot};
+use aryavarth_types::module::Header;
+use aryavarth_types::rdb;
+use aryavarth_types::time_to_live::Now;
+use aryavarth_types::types::{self, ValueType, is_module, is_root};
+
+use super::changes::{self, Change};
+use super::collections::MALFORMED;
+use super::{encoding_limits, restore};
+use crate::error::{CommandError, CommandResult};
+use crate::eviction::{Kept, frequency};
+use crate::{Context, Data};
+
+/// Bytes of a payload of `DUMP` around the value: its type, a version and a checksum.
+const DUMP_FRAME: usize = 1 + 2 + 8;
+
+/// A key, which may not exist. [`Context`] has `exists`, `expiry`, `set_deadline` and `remove`.
+///
+/// All functions fail if the store cannot be read. If one that writes fails, nothing was written.
+pub struct KeyAt<'h, 'c, 's> {
+    pub(super) cx: &'h mut Context<'c, 's>,
+    pub(super) key: &'h [u8],
+}
+
+/// What happens if the target of a copy or of a restore exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IfTaken {
+    Keep,
+    Replace,
+}
+
+impl KeyAt<'_, '_, '_> {
+    /// The type of the value.
+    ///
+    /// # Errors
+    /// Also if a later release has written the value.
+    pub fn value_type(&mut self) -> Result<Option<ValueType>, CommandError> {
+        self.cx
+            .read_start(self.key, |entry, _| {
+                ValueType::of(entry.tag, entry.value).ok_or(MALFORMED)
+            })?
+            .transpose()
+    }
+
+    /// Whether the key has a value of another type. Counts no hit and no miss.
+    pub fn has_other_type(&mut self, expected: ValueType) -> Result<bool, CommandError> {
+        let found =
+            self.cx.look_up_start(self.key, |entry, _| ValueType::of(entry.tag, entry.value))?;
+        Ok(found.is_some_and(|found| found != Some(expected)))
+    }
+
+    /// Replies with the value in the form of `DUMP`, or with null.
+    pub fn show_dump(&mut self, reply: &mut Reply<'_>) -> CommandResult {
+        self.cx.work().expect_value(self.key)?;
+        let (start, data) = (reply.buffer().len(), self.cx.data());
+        let dumped =
+            self.cx.collections().read_whole(self.key, |EntryRef { tag, value, .. }| {
+                reply.buffer().truncate(start);
+                if reply.allows(value.len()) {
+                    reply.bulk(&dump(data, tag, value)?);
+                }
+                Ok(())
+            })?;
+        if dumped.is_none() {
+            reply.null();
+        }
+        dumped.unwrap_or(Ok(()))
+    }
+
+    /// Replaces the value by that of a payload of `DUMP` or of a backup. Calls `deadline` after the check for
+    /// `BUSYKEY`, so that errors have the order of Redis.
+    ///
+    /// # Errors
+    /// Also if the payload is malformed. `BUSYKEY` if the key exists and is kept.
+    pub fn restore(
+        &mut self,
+        payload: &[u8],
+        if_taken: IfTaken,
+        deadline: impl FnOnce(Now) -> Result<Option<UnixMillis>, CommandError>,
+    ) -> CommandResult {
+        restore::restore(self.cx, self.key, payload, if_taken, deadline)
+    }
+
+    /// Writes the value, or the removal of a missing key, to the log again. Publishes no event. Returns
+    /// whether the key exists.
+    pub fn rewrite(&mut self) -> Result<bool, CommandError> {
+        let value = self.cx.stored_value(self.key)?;
+        if let Some(value) = &value {
+            self.cx.put(self.key, value, &[])?;
+        } else if self.key.len() <= MAX_KEY_LENGTH {
+            self.cx.remove_noting(self.key, &[]);
+        }
+        Ok(value.is_some())
+    }
+
+    /// Moves the value and its deadline to another key, whose value it replaces.
+    ///
+    /// # Errors
+    /// Also if the key does not exist.
+    pub fn rename(&mut self, to: &[u8]) -> CommandResult {
+        let (cx, from) = (&mut *self.cx, self.key);
+        // The elements of a large collection have the slot of its key. A key with another slot may get
+        // another shard by a split, so it gets copies of the elements.
+        let has_other_slot = cx.data().cluster.is_some() && Slot::of(from) != Slot::of(to);
+        let value = cx.stored_value(from)?.ok_or(CommandError::NoSuchKey)?;
+        let is_large = super::write::is_long(&value) || (has_other_slot && is_root(value.tag));
+        cx.replacing_by_copy(is_large, |cx| {
+            let value = match has_other_slot {
+                true => {
+                    cx.collections().copy_of(from, value, to)?.ok_or(CommandError::NoSuchKey)?
+                }
+                false => value,
+            };
+            // Checked first, as this may fail. Only the last record of a batch may be very large.
+            cx.limits().check_move(from, to, value.bytes.len())?;
+            let value = if has_other_slot { value } else { cx.collections().detach(to, value)? };
+            Change::rename(cx, from, to, &value).write(cx, |cx| {
+                cx.write_together(|cx| {
+                    cx.remove_noting(from, &[(KeyEvents::GENERIC, "rename_from")]);
+                    cx.put(to, &value, &[(KeyEvents::GENERIC, "rename_to")])
+                })
+            })
+        })
+    }
+
+    /// Moves the key to another database, unless it exists there. Returns whether it did.
+    pub fn move_to(&mut self, database: Database) -> Result<bool, CommandError> {
+        let (cx, key) = (&mut *self.cx, self.key);
+        let Some(value) = cx.stored_value(key)? else { return Ok(false) };
+        if cx.in_database(database, |cx| cx.exists(key))? {
+            return Ok(false);
+        }
+        // Checked first, as in `rename`.
+        cx.in_database(database, |cx| cx.limits().check_move(key, key, value.bytes.len()))?;
+        cx.replacing_by_copy(super::write::is_long(&value), |cx| {
+            let value = cx.collections().detach(key, value)?;
+            Change::move_to(cx, key, database, &value).write(cx, |cx| {
+                cx.write_together(|cx| {
+                    cx.remove_noting(key, &[(KeyEvents::GENERIC, "move_from")]);
+                    cx.in_database(database, |cx| {
+                        cx.put(key, &value, &[(KeyEvents::GENERIC, "move_to")])
+                    })
+                })
+            })
+        })?;
+        Ok(true)
+    }
+
+    /// Copies the value and its deadline to a key of a database. Returns whether it did.
+    pub fn copy_to(
+        &mut self,
+        database: Database,
+        to: &[u8],
+        if_taken: IfTaken,
+    ) -> Result<bool, CommandError> {
+        let (cx, from) = (&mut *self.cx, self.key);
+        let Some(value) = cx.stored_value(from)? else { return Ok(false) };
+        if if_taken == IfTaken::Keep && cx.in_database(database, |cx| cx.exists(to))? {
+            return Ok(false);
+        }
+        if is_module(value.tag) && is_root(value.tag) && changes::are_wanted(cx) {
+            // Replicas may get the whole value, and it is too late to change threads by then.
+            cx.work().expect_bytes(Header::of_root(&value.bytes).ok_or(MALFORMED)?.body_length)?;
+        }
+        let Some(value) = cx.collections().copy_of(from, value, to)? else { return Ok(false) };
+        let event = (KeyEvents::GENERIC, "copy_to");
+        Change::copy(cx, from, (database, to), &value).write(cx, |cx| {
+            cx.in_database(database, |cx| cx.collections().put_whole(to, &value, event))
+        })?;
+        Ok(true)
+    }
+
+    /// The name of the encoding that Redis would choose for the value.
+    pub fn encoding(&mut self) -> Result<Option<&'static str>, CommandError> {
+        let is_raw = |entry: EntryRef<'_>, length| {
+            entry.tag == ValueTag::PLAIN && length > types::LONGEST_EMBEDDED
+        };
+        if self.cx.look_up_start(self.key, is_raw)? == Some(true) {
+            return Ok(self.cx.counted(self.key, Some(ValueType::String.info().encoding)));
+        }
+        let config = self.cx.data().config.current();
+        let has_default_limits = encoding_limits::are_default(&config);
+        let name = self.cx.collections().read_compact(self.key, |entry| {
+            let stored = types::encoding(entry.tag, entry.value)?;
+            let object =
+                if has_default_limits { None } else { types::unpack(entry.tag, entry.value) };
+            Some(
+                object.map_or(stored, |object| encoding_limits::encoding(&config, stored, &object)),
+            )
+        })?;
+        name.map(|name| name.ok_or(MALFORMED)).transpose()
+    }
+
+    /// The length of the value in an RDB file, without its type.
+    pub fn serialized_length(&mut self) -> Result<Option<usize>, CommandError> {
+        self.cx.work().expect_value(self.key)?;
+        let data = self.cx.data();
+        let length = |entry: EntryRef<'_>| -> Result<usize, CommandError> {
+            Ok(dump(data, entry.tag, entry.value)?.len() - DUMP_FRAME)
+        };
+        self.cx.collections().read_whole(self.key, length)?.transpose()
+    }
+
+    /// The logarithmic counter of uses. Only known with an LFU policy.
+    pub fn frequency(&mut self) -> u8 {
+        frequency(self.cx.keyspace().mark(self.key))
+    }
+
+    /// The time since the last use. Only known with an LRU policy, and zero otherwise.
+    pub fn idle_time(&mut self) -> Result<Option<Duration>, CommandError> {
+        let (uses, keyspace) = (&self.cx.data().eviction.uses, self.cx.keyspace());
+        let version = self.cx.read_start(self.key, |entry, _| entry.version)?;
+        Ok(version.map(|version| match uses.kept() {
+            Kept::Times => uses.idle_time(keyspace.mark(self.key), version),
+            Kept::Nothing | Kept::Counts => Duration::ZERO,
+        }))
+    }
+}
+
+/// A packed value as a payload of `DUMP`.
+fn dump(data: &Data, tag: ValueTag, value: &[u8]) -> Result<Vec<u8>, CommandError> {
+    if tag == ValueTag::PLAIN {
+        return Ok(rdb::encode_string(value));
+    }
+    let (mut object, clock) = (types::unpack(tag, value).ok_or(MALFORMED)?, data.store.clock());
+    object.convert_field_deadlines(|at| clock.time_of_day(UnixMillis(at)).0);
+    object.remove_expired_messages(clock.time_of_day(data.store.now()).0);
+    Ok(match data.config.current().rdb_format {
+        RdbFormat::Valkey9 => rdb::encode_for_valkey(&object),
+        _ => rdb::encode(&object),
+    })
+}

@@ -1,0 +1,296 @@
+//! The list at a key.
+//!
+//! ```text
+//!  cx.list(key).push(End::Right, &items)?     reads and writes only what it needs, however long the list is
+//! ```
+
+mod items;
+pub(super) mod large;
+mod search;
+mod transfer;
+
+use aryavarth_resp::Reply;
+use aryavarth_settings::KeyEvents;
+use aryavarth_types::elements::Part;
+use aryavarth_types::list::{self, End, Items, List};
+use aryavarth_types::types::{Stored, ValueType};
+
+use self::large::{Inserted, LargeList};
+pub use self::search::Search;
+pub use self::transfer::{Amount, Order, Transfer};
+use super::changes::Change;
+use super::collections::Found;
+use super::elements::Elements;
+use super::write::Event;
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+
+const OUT_OF_RANGE: CommandError = CommandError::text("ERR index out of range");
+
+/// The list at a key, which may not exist.
+///
+/// All functions fail with `WRONGTYPE` if the key has a value of another type, or if the store cannot be
+/// read. If one that writes fails, nothing was written; for several writes, use
+/// [`write_together`](Context::write_together). Removing the last element removes the key and its deadline.
+/// A function without an `event` publishes that of the Redis command which does the same.
+pub struct ListAt<'h, 'c, 's> {
+    pub(super) cx: &'h mut Context<'c, 's>,
+    pub(super) key: &'h [u8],
+}
+
+/// What [`ListAt::insert`] has done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Insertion {
+    NoList,
+    NoPivot,
+    /// The list has so many items now.
+    Done(usize),
+}
+
+/// The keyspace event of items that were added at an end.
+fn pushed(end: End) -> Event {
+    (KeyEvents::LIST, if end == End::Left { "lpush" } else { "rpush" })
+}
+
+/// The keyspace event of items that were removed from an end.
+fn popped(end: End) -> Event {
+    (KeyEvents::LIST, if end == End::Left { "lpop" } else { "rpop" })
+}
+
+impl ListAt<'_, '_, '_> {
+    /// Number of items; 0 if the list does not exist.
+    pub fn len(&mut self) -> Result<usize, CommandError> {
+        self.cx.collections().length::<List>(self.key, |packed| Items::of(packed).len())
+    }
+
+    /// Replies with the items in a range. Negative numbers count from the end.
+    pub fn show_range(&mut self, start: i64, stop: i64, reply: &mut Reply<'_>) -> CommandResult {
+        let before = reply.buffer().len();
+        let found = self.cx.collections().find_collection(self.key, ValueType::List, |entry| {
+            let items = Items::of(entry.value);
+            let items = items.range(list::resolve(start, stop, items.len()));
+            reply.buffer().truncate(before);
+            reply.array(items.len());
+            items.for_each(|item| reply.bulk(item));
+        })?;
+        match found {
+            Found::Missing => reply.array(0),
+            Found::Small(()) => {}
+            Found::Large(root) => {
+                let mut list = Elements::of::<List>(self.cx, root.id);
+                let places = list::resolve(start, stop, list.len()? as usize);
+                reply.array(places.len());
+                list.each_at(Part::Items, places, End::Left, |item| {
+                    reply.bulk(item.value());
+                    Ok(())
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Replies with the item at `index`, or null.
+    pub fn show_item(&mut self, index: i64, reply: &mut Reply<'_>) -> CommandResult {
+        let before = reply.buffer().len();
+        let found = self.cx.collections().find_collection(self.key, ValueType::List, |entry| {
+            let items = Items::of(entry.value);
+            let place = list::index(index, items.len());
+            reply.buffer().truncate(before);
+            reply.bulk_or_null(place.and_then(|place| items.range(place..place + 1).next()));
+        })?;
+        match found {
+            Found::Missing => reply.null(),
+            Found::Small(()) => {}
+            Found::Large(root) => {
+                let item = LargeList::of(self.cx, root).item(index)?;
+                reply.bulk_or_null(item.as_ref().map(|item| item.value.as_slice()));
+            }
+        }
+        Ok(())
+    }
+
+    /// The indexes of the items that equal `wanted`.
+    pub fn positions(
+        &mut self,
+        wanted: &[u8],
+        search: &Search,
+    ) -> Result<Vec<usize>, CommandError> {
+        let found = self.cx.collections().find_collection(self.key, ValueType::List, |entry| {
+            search.find(&Items::of(entry.value), wanted)
+        })?;
+        match found {
+            Found::Missing => Ok(Vec::new()),
+            Found::Small(found) => Ok(found),
+            Found::Large(root) => {
+                search.find_large(&mut Elements::of::<List>(self.cx, root.id), wanted)
+            }
+        }
+    }
+
+    /// Adds items at an end, one after the other. Returns the new length.
+    pub fn push(&mut self, end: End, items: &[&[u8]]) -> Result<usize, CommandError> {
+        let found = self.cx.collections().find_decoded::<List>(self.key)?;
+        items::push(self.cx, self.key, found, end, items, pushed(end))
+    }
+
+    /// As [`push`](ListAt::push), but returns 0 if the list does not exist.
+    pub fn push_if_present(&mut self, end: End, items: &[&[u8]]) -> Result<usize, CommandError> {
+        match self.cx.collections().find_decoded::<List>(self.key)? {
+            Found::Missing => Ok(0),
+            found => items::push(self.cx, self.key, found, end, items, pushed(end)),
+        }
+    }
+
+    /// Removes up to `count` items from an end. Returns them, the outermost first. `None` if the list does
+    /// not exist.
+    pub fn pop(&mut self, end: End, count: usize) -> Result<Option<Vec<Vec<u8>>>, CommandError> {
+        match self.cx.collections().find_decoded::<List>(self.key)? {
+            Found::Missing => Ok(None),
+            found => items::pop(self.cx, self.key, found, (end, count), popped(end)).map(Some),
+        }
+    }
+
+    /// Replaces the item at `index`.
+    ///
+    /// # Errors
+    /// Also if there is no such item.
+    pub fn replace_item(&mut self, index: i64, item: &[u8]) -> CommandResult {
+        let (cx, key, event) = (&mut *self.cx, self.key, (KeyEvents::LIST, "lset"));
+        Change::partial(cx, key, |it| it.set_item(index, item)).write(cx, |cx| {
+            match cx.collections().find_decoded::<List>(key)? {
+                Found::Missing => Err(CommandError::NoSuchKey),
+                Found::Small(Stored { mut value, expires_at }) => {
+                    let place = list::index(index, value.count()).ok_or(OUT_OF_RANGE)?;
+                    value.splice(place..place + 1, [item]);
+                    cx.collections().store(key, &value, expires_at, event)
+                }
+                Found::Large(root) => {
+                    let old = LargeList::of(cx, root).item(index)?.ok_or(OUT_OF_RANGE)?;
+                    cx.limits().check_elements(2, key.len() + item.len())?;
+                    Elements::of::<List>(cx, root.id).replace(Part::Items, old.suffix(), item)?;
+                    cx.note_change(key, root.id, event);
+                    Ok(())
+                }
+            }
+        })
+    }
+
+    /// Removes up to `most` items that equal `item`, beginning at an end. Returns how many there were.
+    pub fn remove(&mut self, item: &[u8], end: End, most: usize) -> Result<usize, CommandError> {
+        let (cx, key, event) = (&mut *self.cx, self.key, (KeyEvents::LIST, "lrem"));
+        Change::partial(cx, key, |it| it.remove_items(item, end, most)).write(cx, |cx| {
+            match cx.collections().find_decoded::<List>(key)? {
+                Found::Missing => Ok(0),
+                Found::Small(Stored { mut value, expires_at }) => {
+                    let removed = value.remove_equal(item, end, most);
+                    if removed > 0 {
+                        cx.collections().store(key, &value, expires_at, event)?;
+                    }
+                    Ok(removed)
+                }
+                Found::Large(root) => {
+                    let found = LargeList::of(cx, root).equal(item, end, most)?;
+                    if found.is_empty() {
+                        // Nothing changes, which needs no room in the batch.
+                        return Ok(0);
+                    }
+                    let items = found.iter().map(|it| (it.suffix(), item));
+                    let blocks =
+                        Elements::of::<List>(cx, root.id).bytes_of_blocks(Part::Items, items)?;
+                    if cx.limits().has_room_for_elements(found.len() + 2, blocks + key.len())?
+                        && !items::prefers_remainder(cx, root, &found)?
+                    {
+                        LargeList::of(cx, root).remove_items(&found)?;
+                        cx.collections().changed::<List>(key, root.id, event)?;
+                    } else {
+                        items::rewrite(cx, key, root, event, |list| {
+                            list.remove_equal(item, end, most);
+                        })?;
+                    }
+                    Ok(found.len())
+                }
+            }
+        })
+    }
+
+    /// Removes all items outside of a range. Negative numbers count from the end.
+    pub fn trim(&mut self, start: i64, stop: i64) -> CommandResult {
+        let (cx, key, event) = (&mut *self.cx, self.key, (KeyEvents::LIST, "ltrim"));
+        Change::partial(cx, key, |it| it.trim(start, stop)).write(cx, |cx| {
+            match cx.collections().find_decoded::<List>(key)? {
+                Found::Missing => Ok(()),
+                Found::Small(Stored { mut value, expires_at }) => {
+                    let kept = list::resolve(start, stop, value.count());
+                    value.trim(End::Right, value.count() - kept.end);
+                    value.trim(End::Left, kept.start);
+                    cx.collections().store(key, &value, expires_at, event)
+                }
+                Found::Large(root) => items::trim(cx, key, root, (start, stop), event),
+            }
+        })
+    }
+
+    /// Inserts an item beside the first one that equals `pivot`.
+    pub fn insert(
+        &mut self,
+        side: End,
+        pivot: &[u8],
+        item: &[u8],
+    ) -> Result<Insertion, CommandError> {
+        let key = self.key;
+        Change::partial(self.cx, key, |it| it.insert(side, pivot, item))
+            .write(self.cx, |cx| ListAt { cx, key }.insert_beside(side, pivot, item))
+    }
+
+    fn insert_beside(
+        &mut self,
+        side: End,
+        pivot: &[u8],
+        item: &[u8],
+    ) -> Result<Insertion, CommandError> {
+        let (cx, key, event) = (&mut *self.cx, self.key, (KeyEvents::LIST, "linsert"));
+        let Stored { mut value, expires_at } = match cx.collections().find_decoded::<List>(key)? {
+            Found::Missing => return Ok(Insertion::NoList),
+            Found::Small(list) => list,
+            Found::Large(root) => {
+                let mut list = LargeList::of(cx, root);
+                let Some(pivot) = list.equal(pivot, End::Left, 1)?.pop() else {
+                    return Ok(Insertion::NoPivot);
+                };
+                cx.limits().check_elements(2, key.len() + item.len())?;
+                let mut list = LargeList::of(cx, root);
+                if list.insert(&pivot, side, item)? == Inserted::Yes {
+                    let length = list.len()?;
+                    cx.note_change(key, root.id, event);
+                    return Ok(Insertion::Done(length));
+                }
+                Stored {
+                    value: Elements::of::<List>(cx, root.id).gather()?,
+                    expires_at: root.expires_at,
+                }
+            }
+        };
+        let Some(pivot) = value.items().position(|item| item == pivot) else {
+            return Ok(Insertion::NoPivot);
+        };
+        let place = if side == End::Left { pivot } else { pivot + 1 };
+        value.splice(place..place, [item]);
+        cx.collections().store(key, &value, expires_at, event)?;
+        Ok(Insertion::Done(value.count()))
+    }
+
+    /// Moves items to the list at `target`, which may be the same. Returns them in the order in which they
+    /// are in the target now; none if there are too few.
+    pub fn move_to(
+        &mut self,
+        target: &[u8],
+        transfer: Transfer,
+    ) -> Result<Vec<Vec<u8>>, CommandError> {
+        transfer.run(self.cx, self.key, target)
+    }
+
+    /// Replaces the value of the key, which may have any type.
+    pub fn replace(&mut self, list: &List, event: &'static str) -> CommandResult {
+        self.cx.collections().replace(self.key, list, (KeyEvents::LIST, event))
+    }
+}

@@ -1,0 +1,164 @@
+//! Adds and removes items at the ends of lists, small and large.
+
+use aryavarth_types::elements::Element;
+use aryavarth_types::list::{self, End, List};
+use aryavarth_types::types::Stored;
+
+use super::large::LargeList;
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+use crate::handles::changes::Change;
+use crate::handles::collections::{Found, MALFORMED};
+use crate::handles::elements::{Elements, Root};
+use crate::handles::remainder::{self, MANY_REMOVALS};
+use crate::handles::write::Event;
+
+/// The list at a key.
+pub(super) type FoundList = Found<Stored<List>>;
+
+/// Adds items at an end of a list, one after the other. Returns the new length.
+pub(super) fn push(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    found: FoundList,
+    end: End,
+    items: &[&[u8]],
+    event: Event,
+) -> Result<usize, CommandError> {
+    Change::partial(cx, key, |it| it.push(end, items)).write(cx, |cx| {
+        let Stored { mut value, expires_at } = match found {
+            Found::Missing => Stored::default(),
+            Found::Small(list) => list,
+            Found::Large(root) => {
+                let bytes = items.iter().map(|item| item.len()).sum::<usize>();
+                cx.limits().check_elements(items.len() + 1, bytes + key.len())?;
+                let mut list = LargeList::of(cx, root);
+                list.push(end, items)?;
+                let length = list.len()?;
+                cx.note_change(key, root.id, event);
+                return Ok(length);
+            }
+        };
+        value.push(end, items.iter().copied());
+        cx.collections().store(key, &value, expires_at, event)?;
+        Ok(value.count())
+    })
+}
+
+/// Removes up to `count` items from an end of a list that exists. Returns them, the outermost
+/// first.
+pub(super) fn pop(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    found: FoundList,
+    (end, count): (End, usize),
+    event: Event,
+) -> Result<Vec<Vec<u8>>, CommandError> {
+    if count == 0 {
+        return Ok(Vec::new());
+    }
+    Change::partial(cx, key, |it| it.pop(end, count)).write(cx, |cx| match found {
+        Found::Missing => Ok(Vec::new()),
+        Found::Small(Stored { mut value, expires_at }) => {
+            let items = value.items().from_end(end).take(count).map(<[u8]>::to_vec).collect();
+            value.trim(end, count);
+            cx.collections().store(key, &value, expires_at, event)?;
+            Ok(items)
+        }
+        Found::Large(root) => {
+            let items = LargeList::of(cx, root).outer(end, count)?;
+            if items.is_empty() {
+                // A list with a root has items. They may be missing while a backup is restored.
+                return Err(MALFORMED);
+            }
+            if cx.limits().has_room_for_elements(items.len() + 2, key.len())?
+                && !prefers_remainder(cx, root, &items)?
+            {
+                LargeList::of(cx, root).remove_outer(end, &items)?;
+                cx.collections().changed::<List>(key, root.id, event)?;
+            } else {
+                rewrite(cx, key, root, event, |list| list.trim(end, count))?;
+            }
+            Ok(items.into_iter().map(|item| item.value).collect())
+        }
+    })
+}
+
+/// Up to `count` items at an end of a list, the outermost first.
+pub(super) fn outermost(
+    cx: &mut Context<'_, '_>,
+    found: &FoundList,
+    (end, count): (End, usize),
+) -> Result<Vec<Vec<u8>>, CommandError> {
+    Ok(match found {
+        Found::Missing => Vec::new(),
+        Found::Small(list) => {
+            list.value.items().from_end(end).take(count).map(<[u8]>::to_vec).collect()
+        }
+        Found::Large(root) => {
+            let items = LargeList::of(cx, *root).outer(end, count)?;
+            items.into_iter().map(|item| item.value).collect()
+        }
+    })
+}
+
+/// Whether the rest of a large list should be written instead of the removal of `items`, because disk
+/// space is short.
+pub(super) fn prefers_remainder(
+    cx: &mut Context<'_, '_>,
+    root: Root,
+    items: &[Element],
+) -> Result<bool, CommandError> {
+    if items.len() < MANY_REMOVALS || !remainder::is_space_short(cx.data()) {
+        return Ok(false);
+    }
+    let kept = LargeList::of(cx, root).len()?.saturating_sub(items.len());
+    let bytes: usize = items.iter().map(|item| item.value.len()).sum();
+    Ok(remainder::is_smaller(kept, items.len(), bytes / items.len()))
+}
+
+/// Loads a large list into memory, applies `change`, and stores the result as a new value that
+/// replaces the whole list.
+pub(super) fn rewrite(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    root: Root,
+    event: Event,
+    change: impl FnOnce(&mut List),
+) -> CommandResult {
+    let mut value: List = Elements::of::<List>(cx, root.id).gather()?;
+    change(&mut value);
+    cx.collections().store(key, &value, root.expires_at, event)
+}
+
+/// Trims a large list. Writes either the removals or the remaining items, whichever are fewer.
+pub(super) fn trim(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    root: Root,
+    (start, stop): (i64, i64),
+    event: Event,
+) -> CommandResult {
+    let length = LargeList::of(cx, root).len()?;
+    let kept = list::resolve(start, stop, length);
+    let (front, back) = (kept.start, length - kept.end);
+    if front + back == 0 {
+        cx.note_change(key, root.id, event);
+        return Ok(());
+    }
+    let mut writes_remainder = kept.len() < length / 2;
+    if writes_remainder && !kept.is_empty() && remainder::is_space_short(cx.data()) {
+        let middle = kept.start.midpoint(kept.end);
+        let sample = LargeList::of(cx, root).items(middle..middle + 1, End::Left)?;
+        let size = sample.first().map_or(0, |item| item.value.len());
+        writes_remainder = remainder::is_smaller(kept.len(), front + back, size);
+    }
+    if !writes_remainder && cx.limits().has_room_for_elements(front + back + 2, key.len())? {
+        LargeList::of(cx, root).trim(front, back)?;
+        return cx.collections().changed::<List>(key, root.id, event);
+    }
+    let items = LargeList::of(cx, root).items(kept, End::Left)?;
+    let mut kept = List::default();
+    kept.push(End::Right, items.iter().map(|item| item.value.as_slice()));
+    cx.collections().store(key, &kept, root.expires_at, event)
+}

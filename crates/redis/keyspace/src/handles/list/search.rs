@@ -1,0 +1,67 @@
+//! Finds items of a list.
+
+use aryavarth_types::elements::Part;
+use aryavarth_types::list::{End, Items};
+
+use crate::error::CommandError;
+use crate::handles::elements::Elements;
+
+/// Maximum number of items in the first read of a large list.
+const FIRST_READ: usize = 32;
+
+/// Which of the items that equal a value are wanted.
+#[derive(Clone, Copy, Debug)]
+pub struct Search {
+    pub from: End,
+    /// Number of matches before the first wanted one.
+    pub skipped: usize,
+    /// Maximum number of matches.
+    pub most: usize,
+    /// Maximum number of items to compare.
+    pub compared: usize,
+}
+
+impl Search {
+    /// The indexes of the items that match.
+    pub(super) fn find(&self, items: &Items<'_>, wanted: &[u8]) -> Vec<usize> {
+        let compared = items.clone().from_end(self.from).take(self.compared).enumerate();
+        let matching = compared.filter(|(_, item)| *item == wanted).map(|(distance, _)| distance);
+        let found = matching.skip(self.skipped).take(self.most);
+        found.map(|distance| self.index(distance, items.len())).collect()
+    }
+
+    /// As [`find`](Search::find), for a large list. Reads the items up to the last match only.
+    pub(super) fn find_large(
+        &self,
+        list: &mut Elements<'_, '_, '_>,
+        wanted: &[u8],
+    ) -> Result<Vec<usize>, CommandError> {
+        let length = list.len()? as usize;
+        let mut walk =
+            list.walk(Part::Items, &[], None, self.from).expecting(self.compared.min(FIRST_READ));
+        let (mut found, mut skipped) = (Vec::new(), 0);
+        for distance in 0..self.compared.min(length) {
+            let Some(item) = walk.step(list)? else { break };
+            if item.value() != wanted {
+                continue;
+            }
+            if skipped < self.skipped {
+                skipped += 1;
+                continue;
+            }
+            found.push(self.index(distance, length));
+            if found.len() == self.most {
+                break;
+            }
+        }
+        Ok(found)
+    }
+
+    /// The index of the item at this distance from the end where the search begins.
+    fn index(&self, distance: usize, length: usize) -> usize {
+        match self.from {
+            End::Left => distance,
+            End::Right => length - 1 - distance,
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! The records of a string that is divided into [`chunks`].
+//!
+//! The summary of the collection caches the length. So most commands find their chunks by key, and
+//! need neither a search for the last chunk nor the order of uncommitted changes.
+
+use std::ops::Range;
+
+use aryavarth_types::chunks::{self, Changed, EXTENT, UNIT, fragments, suffix, unit_of};
+use aryavarth_types::elements::{CollectionId, ElementRef, MainParts, Part};
+use aryavarth_types::list::End;
+
+use super::collections::MALFORMED;
+use super::elements::Elements;
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+
+/// Number of chunks that are read by key, without a copy. A walk fetches more chunks together.
+const FEW: usize = 4;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LongString {
+    pub id: CollectionId,
+    /// Length in bytes.
+    pub length: usize,
+    /// The position in the key of the last chunk.
+    last: usize,
+}
+
+fn elements<'e, 'c, 's>(cx: &'e mut Context<'c, 's>, id: CollectionId) -> Elements<'e, 'c, 's> {
+    Elements::in_parts(cx, id, MainParts::only(Part::Chunks))
+}
+
+impl LongString {
+    /// The string whose root the command has found and locked.
+    pub fn open(cx: &mut Context<'_, '_>, id: CollectionId) -> Result<LongString, CommandError> {
+        if let Some((last, length)) = elements(cx, id).cached_ends() {
+            return Ok(LongString { id, length: length as usize, last: last as usize });
+        }
+        let chunk = elements(cx, id).outermost(Part::Chunks, End::Right)?.ok_or(MALFORMED)?;
+        let last = chunks::position_of(chunk.borrowed()).ok_or(MALFORMED)?;
+        let length = chunks::first(chunk.borrowed(), 0).ok_or(MALFORMED)? + chunk.value.len();
+        let mut string = LongString { id, length, last };
+        if string.has_fragments() {
+            string.length = string.fragments(cx)?.0.len();
+        }
+        // Many short strings would displace the summaries of collections.
+        if cx.sees_uncommitted() && last > 0 {
+            string.cache(cx)?;
+        }
+        Ok(string)
+    }
+
+    fn cache(self, cx: &mut Context<'_, '_>) -> CommandResult {
+        elements(cx, self.id).cache_ends(Some((self.last as u64, self.length as u64)))
+    }
+
+    pub fn has_fragments(self) -> bool {
+        fragments::POSITIONS.contains(&self.last)
+    }
+
+    /// All bytes of a string with fragments, and the range of each fragment.
+    pub fn fragments(
+        self,
+        cx: &mut Context<'_, '_>,
+    ) -> Result<(Vec<u8>, Vec<Range<usize>>), CommandError> {
+        let positions = fragments::POSITIONS.start..self.last + 1;
+        let mut bytes = Vec::with_capacity(self.length);
+        let mut ranges = Vec::with_capacity(positions.len());
+        for position in positions {
+            let start = bytes.len();
+            let found = self.read_chunk(cx, position, |fragment| {
+                bytes.truncate(start);
+                bytes.extend_from_slice(fragment);
+            })?;
+            ranges.push(start..start + found.ok_or(MALFORMED)?);
+        }
+        Ok((bytes, ranges))
+    }
+
+    /// Calls `take` with the chunk at this position, and returns its length. `take` may be called twice.
+    fn read_chunk(
+        self,
+        cx: &mut Context<'_, '_>,
+        position: usize,
+        mut take: impl FnMut(&[u8]),
+    ) -> Result<Option<usize>, CommandError> {
+        cx.work().count_element()?;
+        let key = &self.id.key(Part::Chunks, &suffix(position));
+        let read = |value: &[u8]| {
+            chunks::first(ElementRef { key, value }, 0).ok_or(MALFORMED)?;
+            take(value);
+            Ok(value.len())
+        };
+        elements(cx, self.id).read(key, read)?.transpose()
+    }
+
+    /// Calls `take` with each chunk in the units of `bytes`, in order, until it returns a result.
+    /// `take` also gets the position of the first byte of the chunk. Bytes in no chunk are zeros.
+    pub fn search<R>(
+        self,
+        cx: &mut Context<'_, '_>,
+        bytes: &Range<usize>,
+        mut take: impl FnMut(&[u8], usize) -> Option<R>,
+    ) -> Result<Option<R>, CommandError> {
+        if bytes.is_empty() {
+            return Ok(None);
+        }
+        if self.has_fragments() {
+            return Ok(take(&self.fragments(cx)?.0, 0));
+        }
+        let mut at = unit_of(bytes.start);
+        // An earlier chunk of the same extent may reach into the first unit.
+        if !at.is_multiple_of(EXTENT)
+            && let Some(chunk) =
+                elements(cx, self.id).neighbor(Part::Chunks, &suffix(at), End::Right)?
+            && chunks::position_of(chunk.borrowed()).ok_or(MALFORMED)? + chunk.value.len() > at
+        {
+            let first = chunks::first(chunk.borrowed(), 0).ok_or(MALFORMED)?;
+            if let Some(result) = take(&chunk.value, first) {
+                return Ok(Some(result));
+            }
+            at = first + chunk.value.len();
+        }
+        self.walk(cx, at..bytes.end, take)
+    }
+
+    /// As [`search`](LongString::search), for the chunks that begin in `bytes`.
+    fn walk<R>(
+        self,
+        cx: &mut Context<'_, '_>,
+        bytes: Range<usize>,
+        mut take: impl FnMut(&[u8], usize) -> Option<R>,
+    ) -> Result<Option<R>, CommandError> {
+        if bytes.is_empty() {
+            return Ok(None);
+        }
+        let (from, to) = (suffix(bytes.start), suffix(bytes.end));
+        let mut walk = elements(cx, self.id).walk(Part::Chunks, &from, Some(&to), End::Left);
+        let (mut end, mut total) = (0, 0);
+        while let Some(chunk) = walk.next(&mut elements(cx, self.id))? {
+            let first = chunks::first(chunk, end).ok_or(MALFORMED)?;
+            (end, total) = (first + chunk.value.len(), total + chunk.value.len());
+            cx.work().expect_bytes(total)?;
+            if let Some(result) = take(chunk.value, first) {
+                return Ok(Some(result));
+            }
+        }
+        Ok(None)
+    }
+
+    /// As [`search`](LongString::search), for all these chunks, and faster for few. `take` may be
+    /// called twice for a chunk; the last call counts.
+    pub fn each(
+        self,
+        cx: &mut Context<'_, '_>,
+        bytes: &Range<usize>,
+        mut take: impl FnMut(&[u8], usize),
+    ) -> CommandResult {
+        let (start, end) = (unit_of(bytes.start), bytes.end.min(self.length));
+        let (mut at, mut step) = (start, EXTENT);
+        while at < end
+            && end - at <= FEW * step
+            && let Some(length) = self.read_chunk(cx, at, |chunk| take(chunk, at))?
+        {
+            step = length.next_multiple_of(UNIT);
+            at += step;
+        }
+        let take = |chunk: &[u8], first| {
+            take(chunk, first);
+            None::<()>
+        };
+        match at == start {
+            true => self.search(cx, &(at..end), take).map(drop),
+            false => self.walk(cx, at..end, take).map(drop),
+        }
+    }
+
+    /// Appends a part of the string to `into`.
+    pub fn copy(
+        self,
+        cx: &mut Context<'_, '_>,
+        bytes: &Range<usize>,
+        into: &mut Vec<u8>,
+    ) -> CommandResult {
+        let before = into.len();
+        self.each(cx, bytes, |chunk, first| {
+            let (from, to) = (first.max(bytes.start), bytes.end.min(first + chunk.len()));
+            if from < to {
+                into.resize(before + from - bytes.start, 0);
+                into.extend_from_slice(&chunk[from - first..to - first]);
+            }
+        })?;
+        into.resize(before + bytes.len(), 0);
+        Ok(())
+    }
+
+    /// The bytes in this range, up to the end of the string.
+    pub fn read(
+        self,
+        cx: &mut Context<'_, '_>,
+        bytes: &Range<usize>,
+    ) -> Result<Vec<u8>, CommandError> {
+        let bytes = bytes.start.min(self.length)..bytes.end.min(self.length);
+        cx.work().expect_bytes(bytes.len())?;
+        cx.reserve(bytes.len())?;
+        let mut read = Vec::with_capacity(bytes.len());
+        self.copy(cx, &bytes, &mut read).map(|()| read)
+    }
+
+    /// Writes chunks, after which the string has `length` bytes. The batch must have room.
+    pub fn write<'a>(
+        self,
+        cx: &mut Context<'_, '_>,
+        changed: impl Iterator<Item = Changed<'a>>,
+        length: usize,
+    ) -> CommandResult {
+        let (mut elements, mut last) = (elements(cx, self.id), self.last);
+        for Changed { position, bytes, is_stored } in changed {
+            match is_stored {
+                true => elements.replace(Part::Chunks, &suffix(position), bytes)?,
+                false => elements.add(Part::Chunks, &suffix(position), bytes)?,
+            }
+            last = last.max(position);
+        }
+        LongString { length, last, ..self }.cache(cx)
+    }
+}

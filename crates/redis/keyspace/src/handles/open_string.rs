@@ -1,0 +1,286 @@
+//! Strings of which a command changes only a part.
+//!
+//! ```text
+//!  SET key …          one record, however long it is
+//!  SETBIT key 99 1    up to 900 bytes: one record again
+//!                     longer: a root and chunks; later changes write single chunks
+//! ```
+//!
+//! The bytes that a command needs are loaded, changed and saved. So the same code works for all forms.
+
+use std::ops::Range;
+
+use aryavarth::{Effect, UnixMillis, ValueTag};
+use aryavarth_settings::KeyEvents;
+use aryavarth_topology::Slot;
+use aryavarth_types::chunks::{self, Changed, Chunks, EXTENT, UNIT, fragments};
+use aryavarth_types::elements::{CollectionId, LONGEST_REWRITTEN, Part};
+use aryavarth_types::range::overwrite;
+use aryavarth_types::types::ValueType;
+
+use super::changes::{self, Change};
+use super::collections::Found;
+use super::context::Value;
+use super::copies::copy;
+use super::long_string::LongString;
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+use crate::random::random;
+
+/// Maximum length of a record that one change creates from a short or missing string, in bytes.
+const LONGEST_CREATED: usize = 64 << 10;
+/// Maximum length of a string that a write inside it divides into units, in bytes. Further writes
+/// would soon split all its extents, and so write it a second time.
+const LONGEST_IN_UNITS: usize = 1 << 20;
+/// Maximum number of chunks that a command writes on its worker.
+const CHUNKS_ON_WORKER: usize = 1024;
+
+#[derive(Debug)]
+pub(super) struct OpenString {
+    content: Content,
+    /// The chunks or fragments that the change updates. `None` if it replaces the record of the key.
+    stored: Option<LongString>,
+    /// The length of the string in the store. `None` if the key does not exist.
+    stored_length: Option<usize>,
+    /// The bytes of each stored fragment.
+    fragments: Vec<Range<usize>>,
+    expires_at: Option<UnixMillis>,
+    /// The bytes that the command has written. `None` if the whole value describes the change.
+    written: Option<Vec<Range<usize>>>,
+}
+
+#[derive(Debug)]
+enum Content {
+    Whole(Vec<u8>),
+    Divided(Chunks),
+    /// Bytes were inserted or removed. `old` has those of the stored fragments.
+    Shifted {
+        old: Vec<u8>,
+        new: Vec<u8>,
+    },
+}
+
+impl OpenString {
+    /// The string at `key`; an empty one if the key does not exist.
+    pub fn find(cx: &mut Context<'_, '_>, key: &[u8]) -> Result<OpenString, CommandError> {
+        let found = cx.with_memory(|cx, memory| {
+            cx.collections().find_collection(key, ValueType::String, |entry| copy(entry, memory))
+        })?;
+        let mut string = OpenString {
+            content: Content::Whole(Vec::new()),
+            stored: None,
+            stored_length: None,
+            fragments: Vec::new(),
+            expires_at: None,
+            written: changes::are_wanted(cx).then(Vec::new),
+        };
+        (string.content, string.expires_at) = match found {
+            Found::Missing => return Ok(string),
+            Found::Small(value) => value.map(|it| (Content::Whole(it.bytes), it.expires_at))?,
+            Found::Large(root) => (string.open(cx, root.id)?, root.expires_at),
+        };
+        string.stored_length = Some(string.length());
+        Ok(string)
+    }
+
+    fn open(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        id: CollectionId,
+    ) -> Result<Content, CommandError> {
+        let stored = self.stored.insert(LongString::open(cx, id)?);
+        if !stored.has_fragments() {
+            return Ok(Content::Divided(Chunks::stored(stored.length)));
+        }
+        let (bytes, fragments) = stored.fragments(cx)?;
+        self.fragments = fragments;
+        Ok(Content::Whole(bytes))
+    }
+
+    pub fn exists(&self) -> bool {
+        self.stored_length.is_some()
+    }
+
+    pub fn length(&self) -> usize {
+        match &self.content {
+            Content::Whole(value) | Content::Shifted { new: value, .. } => value.len(),
+            Content::Divided(chunks) => chunks.length(),
+        }
+    }
+
+    /// Loads bytes that the command reads or overwrites.
+    pub fn load(&mut self, cx: &mut Context<'_, '_>, bytes: &Range<usize>) -> CommandResult {
+        let (Content::Divided(chunks), Some(stored)) = (&mut self.content, self.stored) else {
+            return Ok(());
+        };
+        stored.each(cx, &chunks.missing(bytes), |chunk, first| chunks.insert(first, chunk))
+    }
+
+    /// The bytes in this range, up to the end of the string. They must be loaded.
+    pub fn read(&self, bytes: Range<usize>) -> Vec<u8> {
+        match &self.content {
+            Content::Whole(value) | Content::Shifted { new: value, .. } => {
+                value[bytes.start.min(value.len())..bytes.end.min(value.len())].to_vec()
+            }
+            Content::Divided(chunks) => chunks.read(bytes),
+        }
+    }
+
+    /// Writes `bytes` from byte `at` on. If the string ends before `at`, zeros fill the gap. The bytes
+    /// that are overwritten must be loaded.
+    pub fn write(&mut self, at: usize, bytes: &[u8]) {
+        if let Some(written) = self.written.as_mut().filter(|_| !bytes.is_empty()) {
+            written.push(at..at + bytes.len());
+        }
+        if let Content::Whole(value) = &self.content {
+            // Only a shift keeps fragments.
+            (self.stored, self.fragments) = (None, Vec::new());
+            if self.stored_length > Some(LONGEST_REWRITTEN) || at + bytes.len() > LONGEST_CREATED {
+                let needs_units = at < value.len() && value.len() <= LONGEST_IN_UNITS;
+                let length = if needs_units { UNIT } else { EXTENT };
+                self.content = Content::Divided(Chunks::of(value, length));
+            }
+        }
+        match &mut self.content {
+            Content::Whole(value) | Content::Shifted { new: value, .. } => {
+                overwrite(value, at, bytes)
+            }
+            Content::Divided(chunks) => chunks.write(at, bytes),
+        }
+    }
+
+    /// Replaces all bytes by similar ones, of which many have another position.
+    pub fn shift_to(&mut self, new: Vec<u8>) {
+        let old = match &mut self.content {
+            Content::Whole(old) | Content::Shifted { old, .. } => std::mem::take(old),
+            Content::Divided(_) => Vec::new(),
+        };
+        self.stored = self.stored.filter(|stored| stored.has_fragments());
+        (self.content, self.written) = (Content::Shifted { old, new }, None);
+    }
+
+    /// Bytes of the chunks that were changed so far.
+    pub fn changed_bytes(&self) -> usize {
+        match &self.content {
+            Content::Whole(_) | Content::Shifted { .. } => 0,
+            Content::Divided(chunks) => chunks.changed_bytes(),
+        }
+    }
+
+    /// Writes the changes, and publishes `event`. The deadline of the key remains.
+    /// If it fails, nothing was written.
+    pub fn save(self, cx: &mut Context<'_, '_>, key: &[u8], event: &'static str) -> CommandResult {
+        let change = match &self.content {
+            Content::Shifted { new: value, .. } => {
+                let (tag, expires_at) = (ValueTag::PLAIN, self.expires_at);
+                Change::whole(cx, key, Effect::Set { value, tag, expires_at })
+            }
+            _ => Change::partial(cx, key, |it| match &self.written {
+                // `SETRANGE` creates no empty string.
+                Some(written) if self.length() > 0 => {
+                    for bytes in written {
+                        it.set_range(bytes.start, &self.read(bytes.clone()));
+                    }
+                }
+                _ => it.give_up(),
+            }),
+        };
+        change.write(cx, |cx| self.store(cx, key, event))
+    }
+
+    fn store(mut self, cx: &mut Context<'_, '_>, key: &[u8], event: &'static str) -> CommandResult {
+        match &self.content {
+            Content::Whole(value) => cx.string(key).set(value, self.expires_at, event),
+            Content::Shifted { old, new } => {
+                if self.stored_length > Some(LONGEST_REWRITTEN)
+                    && let Some(changed) = fragments::changed(old, &self.fragments, new)
+                    && self.has_room(cx, key, changed.iter().copied())?
+                {
+                    return self.store_chunks(cx, key, changed.into_iter(), event);
+                }
+                cx.string(key).set(new, self.expires_at, event)
+            }
+            Content::Divided(chunks) if self.has_room(cx, key, chunks.changed())? => {
+                self.store_chunks(cx, key, chunks.changed(), event)
+            }
+            Content::Divided(chunks) => {
+                // As one record the string may fit: the last record of a batch has a higher limit.
+                let length = chunks.length();
+                cx.charge_write(length)?;
+                self.load(cx, &(0..length))?;
+                cx.string(key).set(&self.read(0..length), self.expires_at, event)
+            }
+        }
+    }
+
+    /// Whether the batch can contain these chunks. Fails if the string is too long.
+    fn has_room<'a>(
+        &self,
+        cx: &mut Context<'_, '_>,
+        key: &[u8],
+        changed: impl Iterator<Item = Changed<'a>>,
+    ) -> Result<bool, CommandError> {
+        let sizes = changed.map(|chunk| chunk.bytes.len());
+        let (count, bytes) = sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size));
+        if count == 0 {
+            return Ok(true);
+        }
+        let (length, longest) = (self.length(), cx.data().config.hot().max_value_length());
+        // A string that was written before the store joined a cluster may exceed the limit. It can
+        // still change, but not grow.
+        let keeps_length = cx.data().cluster.is_some() && Some(length) <= self.stored_length;
+        // Only the changed chunks need room in the batch, so the length matters only if it is refused.
+        cx.limits().check(key, if length > longest && !keeps_length { length } else { 0 })?;
+        cx.work().expect_bytes(bytes)?;
+        if count > CHUNKS_ON_WORKER {
+            cx.work().expect_much()?;
+        }
+        // Two more records: the root and the owner.
+        cx.limits().has_room_for_elements(count + 2, bytes + 2 * key.len())
+    }
+
+    fn store_chunks<'a>(
+        &self,
+        cx: &mut Context<'_, '_>,
+        key: &[u8],
+        changed: impl Iterator<Item = Changed<'a>>,
+        event: &'static str,
+    ) -> CommandResult {
+        let event = (KeyEvents::STRING, event);
+        let Some(stored) = self.stored else {
+            let root = stage_string(cx, key, changed.map(|it| (it.position, it.bytes)));
+            return cx.put(key, &Value { expires_at: self.expires_at, ..root }, &[event]);
+        };
+        stored.write(cx, changed, self.length())?;
+        cx.note_change(key, stored.id, event);
+        Ok(())
+    }
+}
+
+/// Adds the chunks of a new string to the open batch. Returns the root, which the caller must write.
+pub(super) fn stage_string<'a>(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    chunks: impl Iterator<Item = (usize, &'a [u8])>,
+) -> Value {
+    let id = CollectionId::new(Slot::of(key), random());
+    stage_chunks(cx, (id, Part::Chunks), chunks.map(|(at, bytes)| (chunks::suffix(at), bytes)));
+    Value { bytes: id.root().to_vec(), tag: ValueType::String.root_tag(), expires_at: None }
+}
+
+/// Adds chunks, which have these suffixes, to the open batch.
+pub(super) fn stage_chunks<'a>(
+    cx: &mut Context<'_, '_>,
+    (id, part): (CollectionId, Part),
+    chunks: impl Iterator<Item = ([u8; 8], &'a [u8])>,
+) {
+    cx.work().stay_on_thread();
+    let state = cx.queue();
+    for (suffix, value) in chunks {
+        state.stage_element(&id.key(part, &suffix), Some(value));
+    }
+    // The number of chunks may have changed.
+    state.drop_summary(id);
+    let batch = state.open_batch();
+    cx.depend_on(batch);
+}

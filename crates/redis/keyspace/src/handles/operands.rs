@@ -1,0 +1,261 @@
+//! The sets that a command combines: intersections, unions and differences.
+//!
+//! ```text
+//!  SINTER small large     the members of `small` one by one ─▶ is it in `large`?
+//!  SDIFF  large small     the members of `large` one by one ─▶ is it in `small`?
+//! ```
+//!
+//! A large set is not loaded: its members are looked up by name. So the time depends on the smallest
+//! set, or on the first one of a difference. If a set is searched more often than it has members, it
+//! is loaded after all. So a difference never takes much longer than reading all sets.
+
+use std::cmp::Reverse;
+use std::ops::ControlFlow;
+
+use aryavarth_types::elements::{MAX_NAME, MainParts, Part, unpack_score};
+use aryavarth_types::set::Set;
+use aryavarth_types::sorted_set::SortedSet;
+use aryavarth_types::table::Table;
+use aryavarth_types::types::{Collection, ValueType};
+
+use super::collections::{Found, MALFORMED};
+use super::elements::{Elements, Root};
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+
+/// The sets of a command, in the order of its keys. Members of plain sets have a score of 1. A member that
+/// `visit` gets is charged, as the caller keeps it.
+///
+/// All functions fail if the store cannot be read; `visit` may have been called by then.
+/// [`open`](Operands::open) fails with `WRONGTYPE` if a value has none of the given types.
+pub struct Operands(Vec<Operand>);
+
+struct Operand {
+    members: Members,
+    /// Number of members.
+    length: usize,
+}
+
+enum Members {
+    Plain(Set),
+    /// A sorted set, or a large set that was loaded.
+    Scored(Table<f64>),
+    Large {
+        root: Root,
+        /// How often a member was looked up.
+        searches: usize,
+    },
+}
+
+impl Operands {
+    /// The sets at `keys`, all as of the same moment. A key that does not exist counts as an empty set.
+    pub fn open<'k, const N: usize>(
+        cx: &mut Context<'_, '_>,
+        keys: impl IntoIterator<Item = &'k [u8]>,
+        value_types: [ValueType; N],
+    ) -> Result<Operands, CommandError> {
+        cx.see_uncommitted();
+        let operands = keys.into_iter().map(|key| Operand::open(cx, key, value_types));
+        operands.collect::<Result<Vec<Operand>, CommandError>>().map(Operands)
+    }
+
+    /// The places of the sets, from the smallest to the largest.
+    pub fn by_length(&self) -> Vec<usize> {
+        let mut places: Vec<usize> = (0..self.0.len()).collect();
+        places.sort_by_key(|place| self.0[*place].length);
+        places
+    }
+
+    /// Calls `visit` with each member that all sets have, and its scores in the order of the sets.
+    /// `most` is the number of members after which `visit` ends the search.
+    pub fn intersect(
+        mut self,
+        cx: &mut Context<'_, '_>,
+        most: usize,
+        mut visit: impl FnMut(&[u8], &[f64]) -> ControlFlow<()>,
+    ) -> CommandResult {
+        let places = self.by_length();
+        let Some((first, others)) = places.split_first() else { return Ok(()) };
+        let smallest = std::mem::take(&mut self.0[*first]);
+        let mut scores = vec![0.0; places.len()];
+        smallest.each(cx, most, |cx, member, score| {
+            scores[*first] = score;
+            for other in others {
+                match self.0[*other].find(cx, member)? {
+                    Some(score) => scores[*other] = score,
+                    None => return Ok(ControlFlow::Continue(())),
+                }
+            }
+            Ok(visit(member, &scores))
+        })
+    }
+
+    /// Calls `visit` with each member of the first set that no other one has, and with its score. For
+    /// `most`, see [`intersect`](Operands::intersect).
+    pub fn subtract(
+        mut self,
+        cx: &mut Context<'_, '_>,
+        most: usize,
+        mut visit: impl FnMut(&[u8], f64) -> ControlFlow<()>,
+    ) -> CommandResult {
+        let Some((first, others)) = self.0.split_first_mut() else { return Ok(()) };
+        // The largest set has most members, so the others are searched less often.
+        others.sort_by_key(|other| Reverse(other.length));
+        std::mem::take(first).each(cx, most, |cx, member, score| {
+            for other in &mut *others {
+                if other.find(cx, member)?.is_some() {
+                    return Ok(ControlFlow::Continue(()));
+                }
+            }
+            Ok(visit(member, score))
+        })
+    }
+
+    /// Calls `visit` with the members of the set at `place`, which is empty afterwards. For `most`, see
+    /// [`intersect`](Operands::intersect).
+    pub fn each(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        place: usize,
+        most: usize,
+        mut visit: impl FnMut(&[u8], f64) -> ControlFlow<()>,
+    ) -> CommandResult {
+        let set = std::mem::take(&mut self.0[place]);
+        set.each(cx, most, |_, member, score| Ok(visit(member, score)))
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+}
+
+impl Default for Operand {
+    fn default() -> Operand {
+        Operand { members: Members::Plain(Set::default()), length: 0 }
+    }
+}
+
+impl Operand {
+    fn open<const N: usize>(
+        cx: &mut Context<'_, '_>,
+        key: &[u8],
+        value_types: [ValueType; N],
+    ) -> Result<Operand, CommandError> {
+        let found = cx.collections().find_any_of(key, value_types, |entry| {
+            if entry.tag == ValueType::Set.tag() {
+                return Set::decode(entry.value).map(Members::Plain);
+            }
+            let set = SortedSet::decode(entry.value)?;
+            let mut members = Table::default();
+            set.iter().for_each(|(member, score)| add(&mut members, member, score));
+            Some(Members::Scored(members))
+        })?;
+        Ok(match found {
+            Found::Missing => Operand::default(),
+            Found::Small(members) => {
+                let members = members.ok_or(MALFORMED)?;
+                let length = match &members {
+                    Members::Plain(set) => set.len(),
+                    Members::Scored(members) => members.len(),
+                    Members::Large { .. } => 0,
+                };
+                cx.check_memory()?;
+                Operand { members, length }
+            }
+            Found::Large(root) => {
+                let length = Elements::in_parts(cx, root.id, NAMES).len()? as usize;
+                Operand { members: Members::Large { root, searches: 0 }, length }
+            }
+        })
+    }
+
+    /// The score of a member.
+    fn find(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        member: &[u8],
+    ) -> Result<Option<f64>, CommandError> {
+        match &mut self.members {
+            Members::Plain(set) => Ok(set.contains(member).then_some(1.0)),
+            Members::Scored(members) => Ok(members.find(member).map(|row| members.content(row))),
+            Members::Large { root, searches } if *searches < self.length => {
+                *searches += 1;
+                cx.work().count_element()?;
+                if member.len() > MAX_NAME {
+                    return Ok(None);
+                }
+                let key = root.id.named_key(Part::Names, member);
+                let score = Elements::in_parts(cx, root.id, NAMES).read(&key, read_score)?;
+                score.map(|score| score.ok_or(MALFORMED)).transpose()
+            }
+            Members::Large { .. } => {
+                let mut members = Table::default();
+                std::mem::take(self).each(cx, usize::MAX, |_, member, score| {
+                    add(&mut members, member, score);
+                    Ok(ControlFlow::Continue(()))
+                })?;
+                let score = members.find(member).map(|row| members.content(row));
+                *self = Operand { length: members.len(), members: Members::Scored(members) };
+                Ok(score)
+            }
+        }
+    }
+
+    /// Calls `visit` with each member and its score. For `most`, see [`Operands::intersect`].
+    fn each<'c, 's>(
+        self,
+        cx: &mut Context<'c, 's>,
+        most: usize,
+        mut visit: impl FnMut(&mut Context<'c, 's>, &[u8], f64) -> Result<ControlFlow<()>, CommandError>,
+    ) -> CommandResult {
+        match self.members {
+            Members::Plain(set) => {
+                for member in set.iter() {
+                    if visit(cx, member.as_bytes(), 1.0)?.is_break() {
+                        break;
+                    }
+                }
+            }
+            Members::Scored(members) => {
+                for (member, score) in members.iter() {
+                    if visit(cx, member, score)?.is_break() {
+                        break;
+                    }
+                }
+            }
+            Members::Large { root, .. }
+                if root.compact.is_some() && root.value_type == ValueType::Set =>
+            {
+                // The result has the order of the operand.
+                let members = Members::Plain(cx.collections().gather(root)?);
+                return Operand { members, length: self.length }.each(cx, most, visit);
+            }
+            Members::Large { root, .. } => {
+                let count = self.length.min(most);
+                cx.work().expect_elements(count as u64)?;
+                let mut walk = Elements::in_parts(cx, root.id, NAMES).walk_all().expecting(count);
+                while let Some(element) = walk.step(&mut Elements::in_parts(cx, root.id, NAMES))? {
+                    let score = read_score(element.value()).ok_or(MALFORMED)?;
+                    if visit(cx, element.name(), score)?.is_break() {
+                        break;
+                    }
+                }
+            }
+        }
+        cx.check_elements()
+    }
+}
+
+/// The main part of sets and sorted sets.
+const NAMES: MainParts = MainParts::only(Part::Names);
+
+/// The score of a member from the value of its record, which is empty in a plain set.
+fn read_score(value: &[u8]) -> Option<f64> {
+    if value.is_empty() { Some(1.0) } else { value.try_into().ok().map(unpack_score) }
+}
+
+/// Adds a member that `members` lacks.
+pub fn add(members: &mut Table<f64>, member: &[u8], score: f64) {
+    let text = members.add_text(member);
+    members.push(text, score);
+}

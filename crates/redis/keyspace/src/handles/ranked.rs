@@ -1,0 +1,181 @@
+//! Finds members of sorted sets by place, which is their rank from 0, in small and large sets.
+
+use std::ops::Range;
+
+use aryavarth_types::elements::{
+    Element, Part, name_suffix, pack_score, score_and_member, score_suffix, unpack_score,
+};
+use aryavarth_types::list::End;
+use aryavarth_types::sorted_set::SortedSet;
+use aryavarth_types::sorted_set::interval::{Bound, Interval};
+
+use super::collections::MALFORMED;
+use super::elements::{Elements, Root};
+use crate::Context;
+use crate::error::CommandError;
+
+/// A sorted set that finds the places of members. All functions fail if the store cannot be read.
+pub trait Ranked {
+    /// Number of members.
+    fn count(&mut self) -> Result<usize, CommandError>;
+
+    /// The places of scores.
+    fn places_of_scores(&mut self, interval: &Interval<f64>) -> Result<Range<usize>, CommandError>;
+
+    /// The places of members. All members must have the same score; otherwise the result is
+    /// unspecified, as in Redis.
+    fn places_of_members(
+        &mut self,
+        interval: &Interval<&[u8]>,
+    ) -> Result<Range<usize>, CommandError>;
+}
+
+impl Ranked for SortedSet {
+    fn count(&mut self) -> Result<usize, CommandError> {
+        Ok(self.len())
+    }
+
+    fn places_of_scores(&mut self, interval: &Interval<f64>) -> Result<Range<usize>, CommandError> {
+        Ok(SortedSet::places_of_scores(self, interval))
+    }
+
+    fn places_of_members(
+        &mut self,
+        interval: &Interval<&[u8]>,
+    ) -> Result<Range<usize>, CommandError> {
+        Ok(SortedSet::places_of_members(self, interval))
+    }
+}
+
+/// A sorted set whose members are elements.
+pub(super) struct LargeSortedSet<'e, 'c, 's> {
+    pub elements: Elements<'e, 'c, 's>,
+}
+
+impl<'e, 'c, 's> LargeSortedSet<'e, 'c, 's> {
+    pub fn of(cx: &'e mut Context<'c, 's>, root: Root) -> Self {
+        LargeSortedSet { elements: Elements::of::<SortedSet>(cx, root.id) }
+    }
+
+    /// The places of the members with these suffixes.
+    fn places(&mut self, suffixes: Option<Suffixes>) -> Result<Range<usize>, CommandError> {
+        let Some((from, to)) = suffixes else { return Ok(0..0) };
+        let start = self.elements.rank(Part::Scores, &from)? as usize;
+        let end = match to {
+            Some(to) => self.elements.rank(Part::Scores, &to)? as usize,
+            None => self.count()?,
+        };
+        Ok(start..end.max(start))
+    }
+
+    /// The place of a member, and its score.
+    pub fn place_of(&mut self, member: &[u8]) -> Result<Option<(usize, f64)>, CommandError> {
+        let Some(score) = self.elements.get(Part::Names, &name_suffix(member))? else {
+            return Ok(None);
+        };
+        let score = unpack_score(score.as_slice().try_into().map_err(|_| MALFORMED)?);
+        let place = self.elements.rank(Part::Scores, &score_suffix(score, member))?;
+        Ok(Some((place as usize, score)))
+    }
+
+    /// The members at `places`, which must exist.
+    pub fn members_at(&mut self, places: Range<usize>) -> Result<SortedSet, CommandError> {
+        if places.is_empty() {
+            return Ok(SortedSet::default());
+        }
+        let end = self.nearer_end(&places)?;
+        let found = self.elements.copies_at(Part::Scores, places.clone(), end)?;
+        self.note_outermost(&found[0], places.start, end)?;
+        let members = found
+            .iter()
+            .map(|it| score_and_member(it.suffix()).map(|(score, member)| (member, score)));
+        members.collect::<Option<_>>().ok_or(MALFORMED)
+    }
+
+    /// The element of the member at `place`, which must exist, in [`Part::Scores`].
+    pub fn member_at(&mut self, place: usize) -> Result<Element, CommandError> {
+        let (places, end) = (place..place + 1, self.nearer_end(&(place..place + 1))?);
+        let found =
+            self.elements.walk_places(Part::Scores, &places, end)?.first(&mut self.elements)?;
+        let found = found.ok_or(MALFORMED)?;
+        self.note_outermost(&found, place, end).map(|()| found)
+    }
+
+    fn nearer_end(&mut self, places: &Range<usize>) -> Result<End, CommandError> {
+        Ok(if places.start > 0 && places.end == self.count()? { End::Right } else { End::Left })
+    }
+
+    /// Caches the score that was read first from `end` on, if it is the least or the greatest.
+    fn note_outermost(
+        &mut self,
+        element: &Element,
+        start: usize,
+        end: End,
+    ) -> Result<(), CommandError> {
+        let score = u64::from_be_bytes(*element.suffix().first_chunk().ok_or(MALFORMED)?);
+        let (first, last) = self.elements.ends()?.unwrap_or((0, u64::MAX));
+        match end {
+            End::Right => self.elements.cache_ends(Some((first, score))),
+            End::Left if start == 0 => self.elements.cache_ends(Some((score, last))),
+            End::Left => Ok(()),
+        }
+    }
+}
+
+/// The suffix of the smallest possible member with a score above `score`.
+fn above(score: f64) -> Vec<u8> {
+    // The bytes of the greatest score are less than the greatest number.
+    (u64::from_be_bytes(pack_score(score)) + 1).to_be_bytes().to_vec()
+}
+
+/// A range of suffixes. The second one is excluded; `None` means that there is no end.
+pub(crate) type Suffixes = (Vec<u8>, Option<Vec<u8>>);
+
+/// The suffixes of the members with these scores. `None` if there are none.
+pub(crate) fn score_suffixes(interval: &Interval<f64>) -> Option<Suffixes> {
+    suffixes(interval, |score| pack_score(score).to_vec(), above)
+}
+
+/// The suffixes in an interval. `None` if it is empty.
+fn suffixes<T: Copy>(
+    interval: &Interval<T>,
+    at: impl Fn(T) -> Vec<u8>,
+    behind: impl Fn(T) -> Vec<u8>,
+) -> Option<Suffixes> {
+    let from = match interval.min {
+        Bound::Lowest => Vec::new(),
+        Bound::Included(value) => at(value),
+        Bound::Excluded(value) => behind(value),
+        Bound::Highest => return None,
+    };
+    let to = match interval.max {
+        Bound::Lowest => return None,
+        Bound::Included(value) => Some(behind(value)),
+        Bound::Excluded(value) => Some(at(value)),
+        Bound::Highest => None,
+    };
+    Some((from, to))
+}
+
+impl Ranked for LargeSortedSet<'_, '_, '_> {
+    fn count(&mut self) -> Result<usize, CommandError> {
+        Ok(self.elements.len()? as usize)
+    }
+
+    fn places_of_scores(&mut self, interval: &Interval<f64>) -> Result<Range<usize>, CommandError> {
+        self.places(score_suffixes(interval))
+    }
+
+    fn places_of_members(
+        &mut self,
+        interval: &Interval<&[u8]>,
+    ) -> Result<Range<usize>, CommandError> {
+        let Some(first) = self.elements.outermost(Part::Scores, End::Left)? else {
+            return Ok(0..0);
+        };
+        let (score, _) = score_and_member(first.suffix()).ok_or(MALFORMED)?;
+        let behind = |member: &[u8]| [&score_suffix(score, member)[..], &[0]].concat();
+        let suffixes = suffixes(interval, |member| score_suffix(score, member), behind);
+        self.places(suffixes)
+    }
+}

@@ -1,0 +1,74 @@
+//! The elements of lists, sets and sorted sets, in their own order.
+
+use std::ops::Range;
+
+use aryavarth::EntryRef;
+use aryavarth_types::elements::{MainParts, Part, score_and_member};
+use aryavarth_types::list::{End, Items};
+use aryavarth_types::set::Members;
+use aryavarth_types::sorted_set::Entries;
+use aryavarth_types::types::ValueType;
+
+use super::collections::{Found, MALFORMED};
+use super::elements::Elements;
+use crate::Context;
+use crate::error::CommandError;
+
+/// The type of the value at `key`, and its elements. An empty list if the key does not exist.
+///
+/// # Errors
+/// `WRONGTYPE` if the value has another type, or if the store cannot be read.
+pub fn elements(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+) -> Result<(ValueType, Vec<Vec<u8>>), CommandError> {
+    let found = cx.collections().read_whole(key, |entry| {
+        let value_type = ValueType::of(entry.tag, entry.value).ok_or(MALFORMED)?;
+        let elements: Vec<Vec<u8>> = match value_type {
+            ValueType::List => Items::of(entry.value).map(<[u8]>::to_vec).collect(),
+            ValueType::Set => {
+                Members::of(entry.value).map(|member| member.as_bytes().to_vec()).collect()
+            }
+            ValueType::SortedSet => {
+                Entries::of(entry.value).map(|(member, _)| member.to_vec()).collect()
+            }
+            _ => return Err(CommandError::WRONG_TYPE),
+        };
+        Ok((value_type, elements))
+    })?;
+    found.unwrap_or(Ok((ValueType::List, Vec::new())))
+}
+
+/// Elements of a large list or sorted set, beginning at an end: those at `places`, which gets the length.
+/// Reads only these. `None` if there is no such list or set.
+pub fn elements_at(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    first: End,
+    places: impl FnOnce(usize) -> Range<usize>,
+) -> Result<Option<Vec<Vec<u8>>>, CommandError> {
+    let ordered = [ValueType::List, ValueType::SortedSet];
+    let is_ordered = |entry: EntryRef<'_>| ordered.iter().any(|it| it.root_tag() == entry.tag);
+    if cx.look_up(key, is_ordered)? != Some(true) {
+        return Ok(None);
+    }
+    let Found::Large(root) = cx.collections().find_any_of(key, ordered, |_| ())? else {
+        return Ok(None);
+    };
+    let (parts, part) = match root.value_type {
+        ValueType::List => (MainParts::only(Part::Items), Part::Items),
+        _ => (MainParts::only(Part::Names), Part::Scores),
+    };
+    let mut elements = Elements::in_parts(cx, root.id, parts);
+    let length = elements.len()? as usize;
+    let places = places(length);
+    let places = match first {
+        End::Left => places,
+        End::Right => length - places.end..length - places.start,
+    };
+    let found = elements.copies_at(part, places, first)?.into_iter().map(|element| match part {
+        Part::Scores => Ok(score_and_member(element.suffix()).ok_or(MALFORMED)?.1.to_vec()),
+        _ => Ok(element.value),
+    });
+    found.collect::<Result<_, _>>().map(Some)
+}

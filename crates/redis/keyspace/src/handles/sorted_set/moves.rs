@@ -1,0 +1,136 @@
+//! Moves members to another sorted set.
+
+use std::collections::HashSet;
+use std::ops::Range;
+
+use aryavarth_settings::KeyEvents;
+use aryavarth_types::sorted_set::{Condition, Presence, SortedSet};
+
+use super::{End, Scored, SortedSetAt, Span};
+use crate::error::{CommandError, CommandResult};
+use crate::handles::changes::Change;
+use crate::handles::ranked::Ranked;
+use crate::handles::selection::{Needed, Selection};
+
+/// Which members are moved.
+#[derive(Clone, Copy, Debug)]
+pub enum Moved<'a> {
+    /// Up to so many members from an end.
+    From(End, usize),
+    /// Up to so many members of a span, beginning with the lowest score.
+    Between(Span<'a>, usize),
+    /// Those of these members that exist, if their presence in the target is as required.
+    Named(&'a [&'a [u8]], Presence),
+}
+
+/// Moves members.
+impl SortedSetAt<'_, '_, '_> {
+    /// Moves members to the set at `target`, and returns them. Moves none if that is the same set.
+    pub fn move_to(
+        &mut self,
+        target: &[u8],
+        members: Moved<'_>,
+    ) -> Result<Vec<Scored>, CommandError> {
+        match members {
+            Moved::From(end, count) => {
+                self.move_places(target, Some(end), |set| Ok(end.places(count, set.count()?)))
+            }
+            Moved::Between(span, count) => self.move_places(target, None, |set| {
+                let places = span.places(set)?;
+                Ok(places.start..places.end.min(places.start.saturating_add(count)))
+            }),
+            Moved::Named(members, presence) => self.move_named(target, members, presence),
+        }
+    }
+
+    /// Moves the members at some places. They are popped if they are taken from an `end`.
+    fn move_places(
+        &mut self,
+        target: &[u8],
+        end: Option<End>,
+        places: impl Fn(&mut dyn Ranked) -> Result<Range<usize>, CommandError>,
+    ) -> Result<Vec<Scored>, CommandError> {
+        let is_same = self.key == target;
+        // Of the same set, only the type is checked.
+        let places = |set: &mut dyn Ranked| if is_same { Ok(0..0) } else { places(set) };
+        let (from, places) = self.cx.selections().select_places(self.key, places)?;
+        if is_same || from.is_missing() {
+            return Ok(Vec::new());
+        }
+        let selected = from.value.slice(places);
+        let mut moved: Vec<Scored> =
+            selected.map(|(member, score)| (member.to_vec(), score)).collect();
+        if end == Some(End::Max) {
+            moved.reverse();
+        }
+        // Without members, this only checks the type.
+        let to = self.cx.selections().select::<SortedSet>(target, Needed::Named(&names(&moved)))?;
+        self.write_both(from, (target, to), &moved, end.map_or("zrem", End::event))?;
+        Ok(moved)
+    }
+
+    fn move_named(
+        &mut self,
+        target: &[u8],
+        members: &[&[u8]],
+        presence: Presence,
+    ) -> Result<Vec<Scored>, CommandError> {
+        let from = self.cx.selections().select::<SortedSet>(self.key, Needed::Named(members))?;
+        if self.key == target || from.is_missing() {
+            return Ok(Vec::new());
+        }
+        let to = self.cx.selections().select::<SortedSet>(target, Needed::Named(members))?;
+        let (mut moved, mut moved_places) = (Vec::new(), HashSet::new());
+        let places = from.value.find(members).into_iter().zip(to.value.find(members));
+        for (member, (place, place_in_target)) in members.iter().zip(places) {
+            let is_admitted = match presence {
+                Presence::Any => true,
+                Presence::Absent => place_in_target.is_none(),
+                Presence::Present => place_in_target.is_some(),
+            };
+            // A member may be given several times.
+            if let Some(place) = place
+                && is_admitted
+                && moved_places.insert(place)
+            {
+                moved.push((member.to_vec(), from.value.score_at(place)));
+            }
+        }
+        self.write_both(from, (target, to), &moved, "zrem")?;
+        Ok(moved)
+    }
+
+    /// Removes `moved` from this set and adds them to the other. Writes both sets or neither. `event` is the
+    /// keyspace event for this set.
+    fn write_both(
+        &mut self,
+        mut from: Selection<SortedSet>,
+        (target, mut to): (&[u8], Selection<SortedSet>),
+        moved: &[Scored],
+        event: &'static str,
+    ) -> CommandResult {
+        if moved.is_empty() {
+            return Ok(());
+        }
+        from.value.remove(&names(moved));
+        let members: Vec<(&[u8], f64)> =
+            moved.iter().map(|(member, score)| (member.as_slice(), *score)).collect();
+        let changes = to.value.add(&members, Condition::default());
+        let lengths = [(self.key, from.written_length()), (target, to.written_length())];
+        self.cx.limits().check_all(lengths.into_iter())?;
+        self.cx.write_together(|cx| {
+            let change = Change::partial(cx, self.key, |it| it.remove_scores(names(moved)));
+            cx.selections().save(self.key, &from, change, (KeyEvents::SORTED_SET, event))?;
+            // The target may have all members with the same scores already.
+            if changes.total() == 0 {
+                return Ok(());
+            }
+            let change = Change::partial(cx, target, |it| it.set_scores(members));
+            cx.selections().save(target, &to, change, (KeyEvents::SORTED_SET, "zadd"))
+        })
+    }
+}
+
+fn names(moved: &[Scored]) -> Vec<&[u8]> {
+    moved.iter().map(|(member, _)| member.as_slice()).collect()
+}

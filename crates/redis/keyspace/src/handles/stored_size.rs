@@ -1,0 +1,62 @@
+//! The size of a key, as `maxmemory` counts it.
+
+use aryavarth_types::elements::CollectionId;
+use aryavarth_types::footprint::{self, Measured};
+use aryavarth_types::types::{self, ValueType, is_root};
+
+use super::context::Value;
+use super::elements::Elements;
+use crate::Context;
+use crate::error::CommandError;
+
+/// The [footprint] of `key` in bytes. `None` if the key does not exist. Of a large collection,
+/// measures the first `samples` elements; all if that is 0.
+pub fn stored_size(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    samples: u64,
+) -> Result<Option<u64>, CommandError> {
+    let found = cx.read(key, |entry| {
+        let bytes = footprint::key(key, entry.tag, Measured::of(entry.value));
+        // The root of a module type counts for its chunks.
+        (
+            bytes + footprint::deadline(entry.expires_at),
+            is_root(entry.tag) && !types::is_module(entry.tag),
+        )
+    })?;
+    let Some((bytes, is_large)) = found else { return Ok(None) };
+    let elements = if is_large { elements_size(cx, key, samples)? } else { 0 };
+    Ok(Some(bytes + elements))
+}
+
+/// Estimates the size of the elements of a large collection from the first `samples` of them. If
+/// `samples` is 0, adds up all elements.
+fn elements_size(cx: &mut Context<'_, '_>, key: &[u8], samples: u64) -> Result<u64, CommandError> {
+    // The key may have changed before its queue was locked.
+    cx.lock_collection(key)?;
+    let root = cx.look_up(key, Value::of)?.filter(|value| is_root(value.tag));
+    let Some((value_type, id)) = root.and_then(|root| {
+        Some((ValueType::of(root.tag, &root.bytes)?, CollectionId::of_root(&root.bytes)?))
+    }) else {
+        return Ok(0);
+    };
+    // With a limit, the size of the committed elements is known.
+    let data = cx.data();
+    let is_known = samples > 0 && !data.store.is_counting();
+    if let Some(collection) = data.limit.size.collection(id).filter(|_| is_known) {
+        return Ok(collection.bytes);
+    }
+    let Some(parts) = types::main_parts(value_type) else { return Ok(0) };
+    let mut elements = Elements::in_parts(cx, id, parts);
+    let length = elements.stored_len()?;
+    let samples = if samples == 0 { length } else { samples.min(length) };
+    let (mut walk, mut bytes) = (elements.walk_all(), 0);
+    for _ in 0..samples {
+        let Some(element) = walk.next(&mut elements)? else { break };
+        bytes += footprint::element(element.key, Measured::of(element.value));
+        if value_type == ValueType::SortedSet {
+            bytes += footprint::rest_of_score(element.value);
+        }
+    }
+    Ok((u128::from(bytes) * u128::from(length) / u128::from(samples.max(1))) as u64)
+}

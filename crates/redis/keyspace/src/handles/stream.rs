@@ -1,0 +1,263 @@
+//! The stream at a key.
+//!
+//! ```text
+//!  cx.stream(key).add(&entry)?                   entries
+//!  cx.stream(key).group(name).acknowledge(ids)?  a consumer group
+//!  GroupReader { … }.read(cx, keys, …)?          a consumer of several streams
+//!  cx.stream(key).view(&[needed], take)?         any other read
+//! ```
+//!
+//! A small stream is one record. A large one has an element for each piece of a block, each group,
+//! each consumer and each pending entry. So a write opens the stream, loads what is [`Needed`], changes
+//! that, and saves it.
+
+mod append;
+mod claim;
+mod delivery;
+mod entries;
+mod group;
+mod group_parts;
+mod needed;
+mod open;
+mod pending_range;
+mod producers;
+mod read;
+mod release;
+mod removal;
+mod stored_pieces;
+mod trim;
+
+use aryavarth_settings::KeyEvents;
+use aryavarth_types::list::End;
+use aryavarth_types::stream::{DeletionPolicy, Entry, Groups, Stream, StreamId, Trim};
+use aryavarth_types::types::ValueType;
+use aryavarth_write_path::planted;
+
+pub use self::append::{Missing, NewEntry, block_size};
+pub use self::claim::Claim;
+pub use self::group::{GroupAt, no_group, no_such_group};
+pub use self::needed::{EntryRange, Needed};
+pub(super) use self::open::Loaded;
+use self::open::{OpenStream, read_state};
+pub use self::pending_range::PendingRange;
+use self::pending_range::is_idle;
+pub use self::read::{Delivered, Delivery, GroupReader, Wanted};
+pub use self::release::{Deliveries, Release};
+pub use self::removal::Removal;
+use super::collections::{Found, MALFORMED};
+use super::elements::Elements;
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+
+const BELOW_DELETED: CommandError = CommandError::text(
+    "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
+);
+const BELOW_LAST: CommandError =
+    CommandError::text("ERR The ID specified in XSETID is smaller than the target stream top item");
+const BELOW_LENGTH: CommandError = CommandError::text(
+    "ERR The entries_added specified in XSETID is smaller than the target stream length",
+);
+
+/// The stream at a key, which may not exist. An empty stream remains.
+///
+/// All functions fail with `WRONGTYPE` if the key has a value of another type, or if the store
+/// cannot be read. If one that writes fails, nothing was written. `take` may be called twice; the
+/// last result counts. A function publishes the event of the Redis command which does the same.
+pub struct StreamAt<'h, 'c, 's> {
+    pub(super) cx: &'h mut Context<'c, 's>,
+    pub(super) key: &'h [u8],
+}
+
+impl<'c, 's> StreamAt<'_, 'c, 's> {
+    /// Number of entries; 0 if the stream does not exist.
+    pub fn len(&mut self) -> Result<usize, CommandError> {
+        Ok(self.view(&[], |stream| stream.count())?.unwrap_or(0))
+    }
+
+    /// The highest id that was ever used, or `0-0`.
+    pub fn last_id(&mut self) -> Result<StreamId, CommandError> {
+        Ok(self.view(&[], |stream| stream.last_id)?.unwrap_or_default())
+    }
+
+    /// The id of the last entry, if there is one.
+    pub fn newest(&mut self) -> Result<Option<StreamId>, CommandError> {
+        Ok(self.view(&[Needed::LastEntry], |stream| stream.last().map(|entry| entry.id))?.flatten())
+    }
+
+    /// Calls `take` with the entries of a range. `None` if the stream does not exist.
+    pub fn range(
+        &mut self,
+        range: EntryRange,
+        mut take: impl FnMut(&[Entry<'_>]),
+    ) -> Result<Option<()>, CommandError> {
+        let EntryRange { from, to, count, end } = range;
+        self.view(&[Needed::Range(range)], |stream| match end {
+            End::Left => take(&stream.range(from, to).take(count).collect::<Vec<_>>()),
+            End::Right => take(&stream.range_back(from, to).take(count).collect::<Vec<_>>()),
+        })
+    }
+
+    /// Adds an entry, and trims the stream. Returns the id, or `None` for [`Missing::Leave`]
+    /// without a stream. Fails if the id is too low.
+    pub fn add(&mut self, entry: &NewEntry<'_>) -> Result<Option<StreamId>, CommandError> {
+        let (cx, key) = (&mut *self.cx, self.key);
+        let found = match cx.collections().find_decoded::<Stream<'static>>(key)? {
+            Found::Large(root) => {
+                let state = read_state(cx, root.id)?;
+                if let Some(last) = append::last_piece(cx, root.id, state.count(), entry)? {
+                    return append::append(cx, (key, root.id), state, last, entry).map(Some);
+                }
+                Some(OpenStream::of_state(root, state).for_change(cx))
+            }
+            found => OpenStream::of_found(cx, found)?,
+        };
+        let mut found = match found {
+            None if entry.missing == Missing::Leave => return Ok(None),
+            found => found.unwrap_or_default(),
+        };
+        let id = next_id(cx, &mut found, entry)?;
+        self.append(found, id, entry).map(Some)
+    }
+
+    /// Adds an entry with the [`next_id`], trims the stream, and saves it.
+    fn append(
+        &mut self,
+        mut found: OpenStream,
+        id: StreamId,
+        entry: &NewEntry<'_>,
+    ) -> Result<StreamId, CommandError> {
+        let (cx, key) = (&mut *self.cx, self.key);
+        found.value.append_within(block_size(cx), id, entry.fields);
+        let trimmed = found.trim(cx, entry.trim, entry.policy)?;
+        if !(planted::stream_entry_is_lost() && found.is_large()) {
+            found.cache_last(cx)?;
+            found.save(cx, key, Some("xadd"))?;
+        }
+        if trimmed > 0 {
+            cx.note_event(key, (KeyEvents::STREAM, "xtrim"));
+        }
+        Ok(id)
+    }
+
+    /// Removes entries, and returns how many. As in Redis, `ids` are parsed only if the stream
+    /// exists.
+    pub fn remove(
+        &mut self,
+        ids: impl FnOnce() -> Result<Vec<StreamId>, CommandError>,
+    ) -> Result<usize, CommandError> {
+        let Some(mut found) = self.open()? else { return Ok(0) };
+        let ids = ids()?;
+        found.load(self.cx, Needed::Deleted(&ids))?;
+        let removed = ids.into_iter().filter(|id| found.value.delete(*id)).count();
+        if removed > 0 {
+            found.save(self.cx, self.key, Some("xdel"))?;
+        }
+        Ok(removed)
+    }
+
+    /// Removes the oldest entries, and returns how many.
+    pub fn trim(
+        &mut self,
+        trim: Option<Trim>,
+        policy: DeletionPolicy,
+    ) -> Result<usize, CommandError> {
+        let found = match self.cx.collections().find_decoded::<Stream<'static>>(self.key)? {
+            Found::Large(root) => {
+                let state = read_state(self.cx, root.id)?;
+                let mut elements = Elements::of_stream(self.cx, root.id);
+                // Queues trim after each job, and mostly remove nothing.
+                trim::may_trim(&mut elements, trim, policy, state.count())?
+                    .then(|| OpenStream::of_state(root, state).for_change(self.cx))
+            }
+            found => OpenStream::of_found(self.cx, found)?,
+        };
+        let Some(mut found) = found else { return Ok(0) };
+        let trimmed = found.trim(self.cx, trim, policy)?;
+        if trimmed > 0 {
+            found.save(self.cx, self.key, Some("xtrim"))?;
+        }
+        Ok(trimmed)
+    }
+
+    /// Sets the last id and the counters; `None` and `0-0` keep a counter. Fails if there is no
+    /// stream, or if a value is too low for its entries.
+    pub fn set_last_id(
+        &mut self,
+        last_id: StreamId,
+        entries_added: Option<u64>,
+        max_deleted_id: StreamId,
+    ) -> CommandResult {
+        let mut found = self.open()?.ok_or(CommandError::NoSuchKey)?;
+        found.load_last(self.cx)?;
+        let stream = &mut found.value;
+        if stream.last().is_some_and(|entry| last_id < entry.id) {
+            return Err(BELOW_LAST);
+        }
+        // A payload can give a stream any counters, and a backup must be able to repeat them.
+        let is_replayed = self.cx.caller.sender.is_trusted();
+        if last_id < stream.max_deleted_id && !is_replayed {
+            return Err(BELOW_DELETED);
+        }
+        if entries_added.is_some_and(|added| added < stream.count() as u64) && !is_replayed {
+            return Err(BELOW_LENGTH);
+        }
+        stream.set_last_id(last_id);
+        stream.entries_added = entries_added.unwrap_or(stream.entries_added);
+        if max_deleted_id != StreamId::MIN {
+            stream.max_deleted_id = max_deleted_id;
+        }
+        if let Some(id) = found.id() {
+            // New entries may now precede the cached ids.
+            Elements::of_stream(self.cx, id)
+                .update_summary(|it| (it.first_piece, it.first_block) = (None, None))?;
+        }
+        found.save(self.cx, self.key, Some("xsetid"))
+    }
+
+    /// A consumer group of the stream.
+    pub fn group<'g>(&'g mut self, name: &'g [u8]) -> GroupAt<'g, 'c, 's> {
+        GroupAt { cx: self.cx, key: self.key, name }
+    }
+
+    /// Calls `take` with a stream that has at least the needed parts. `None` if it does not exist.
+    pub fn view<R>(
+        &mut self,
+        needed: &[Needed<'_>],
+        mut take: impl FnMut(&Stream<'_>) -> R,
+    ) -> Result<Option<R>, CommandError> {
+        let found =
+            self.cx.collections().find_collection(self.key, ValueType::Stream, |entry| {
+                Stream::parse(entry.value).map(|stream| take(&stream))
+            })?;
+        match found {
+            Found::Missing => Ok(None),
+            Found::Small(taken) => taken.map(Some).ok_or(MALFORMED),
+            Found::Large(root) => {
+                let mut stream = OpenStream::of_state(root, read_state(self.cx, root.id)?);
+                needed.iter().try_for_each(|needed| stream.load(self.cx, *needed))?;
+                Ok(Some(take(&stream.value)))
+            }
+        }
+    }
+
+    /// The stream, to change it; nothing is [loaded](Needed) yet. `None` if it does not exist.
+    fn open(&mut self) -> Result<Option<OpenStream>, CommandError> {
+        let found = self.cx.collections().find_decoded::<Stream<'static>>(self.key)?;
+        OpenStream::of_found(self.cx, found)
+    }
+}
+
+/// The id for a new entry. Loads the piece that may take it.
+fn next_id(
+    cx: &mut Context<'_, '_>,
+    found: &mut OpenStream,
+    entry: &NewEntry<'_>,
+) -> Result<StreamId, CommandError> {
+    found.load_piece_at(cx, StreamId::MAX)?;
+    found.value.next_id(entry.id, entry.now).map_err(CommandError::because)
+}
+
+/// The groups of a stream that a command [views](StreamAt::view).
+pub fn decode_groups(stream: &Stream<'_>) -> Result<Groups, CommandError> {
+    stream.groups().ok_or(MALFORMED)
+}

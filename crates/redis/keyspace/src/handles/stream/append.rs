@@ -1,0 +1,99 @@
+//! Adds an entry to the last piece of a large stream, without opening it.
+//!
+//! Most calls of `XADD` change only the state and the last piece, whose key the write queue has
+//! cached. An `OpenStream` would take longer to find that out than this takes to write them.
+
+use aryavarth_settings::KeyEvents;
+use aryavarth_types::elements::{CollectionId, Part, suffix};
+use aryavarth_types::stream::{
+    Block, BlockSize, DeletionPolicy, ElementKey, NewId, Stream, StreamId, Trim,
+};
+use aryavarth_write_path::planted;
+
+use super::stored_pieces::{cache_last, cached_last};
+use super::trim::may_trim;
+use crate::Context;
+use crate::error::CommandError;
+use crate::handles::changes::Change;
+use crate::handles::collections::MALFORMED;
+use crate::handles::elements::Elements;
+
+/// What to do if the key does not exist.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Missing {
+    Create,
+    Leave,
+}
+
+/// An entry that a client wants to add.
+pub struct NewEntry<'e> {
+    pub id: NewId,
+    /// The time of day in milliseconds, for an automatic id.
+    pub now: u64,
+    /// Names and values in turn.
+    pub fields: &'e [&'e [u8]],
+    /// How the stream is trimmed afterwards.
+    pub trim: Option<Trim>,
+    pub policy: DeletionPolicy,
+    pub missing: Missing,
+}
+
+/// The size of new blocks, as the settings say.
+pub fn block_size(cx: &Context<'_, '_>) -> BlockSize {
+    let hot = cx.config().hot();
+    BlockSize { entries: hot.block_entries(), bytes: hot.block_length() }
+}
+
+/// The last piece of a stream with `count` entries, if it is known and the entry causes no trimming.
+pub(super) fn last_piece(
+    cx: &mut Context<'_, '_>,
+    collection: CollectionId,
+    count: usize,
+    entry: &NewEntry<'_>,
+) -> Result<Option<Block<'static>>, CommandError> {
+    let mut elements = Elements::of_stream(cx, collection);
+    let Some(first_id) = cached_last(&mut elements) else { return Ok(None) };
+    if may_trim(&mut elements, entry.trim, entry.policy, count + 1)? {
+        return Ok(None);
+    }
+    let copy = |value: &[u8]| Some(Block::of_element(first_id, value)?.copy_with_room());
+    let last = elements.read(&ElementKey::Block(first_id).key_in(collection), copy)?;
+    cx.check_memory().map(|()| last.flatten())
+}
+
+/// Adds an entry to the [`last_piece`] of a stream, or to a new piece after it.
+pub(super) fn append(
+    cx: &mut Context<'_, '_>,
+    (key, collection): (&[u8], CollectionId),
+    mut stream: Stream<'static>,
+    last: Block<'static>,
+    entry: &NewEntry<'_>,
+) -> Result<StreamId, CommandError> {
+    let id = stream.next_id(entry.id, entry.now).map_err(CommandError::because)?;
+    if planted::stream_entry_is_lost() {
+        return Ok(id);
+    }
+    let stored_id = last.first_id;
+    stream.insert_piece(last);
+    stream.append_within(block_size(cx), id, entry.fields);
+    let state = stream.state();
+    let piece = stream.into_last_piece().ok_or(MALFORMED)?;
+    let (first_id, value) = (piece.first_id, piece.into_element());
+    let piece_key = ElementKey::Block(first_id).key_in(collection);
+    Change::partial(cx, key, |it| it.add_entry(id, entry.fields)).write(cx, |cx| {
+        // The root and the owner, which contains the key, may also be written.
+        let bytes = 2 * piece_key.len() + state.len() + value.len() + key.len();
+        cx.limits().check_elements(4, bytes)?;
+        let mut elements = Elements::of_stream(cx, collection);
+        // The piece is last, so that the next entry can replace it in the open batch.
+        elements.replace(Part::Stream, &ElementKey::State.suffix(), &state)?;
+        if first_id == stored_id {
+            elements.replace(Part::Stream, suffix(&piece_key), &value)?;
+        } else {
+            elements.add(Part::Stream, suffix(&piece_key), &value)?;
+            cache_last(&mut elements, first_id)?;
+        }
+        cx.note_change(key, collection, (KeyEvents::STREAM, "xadd"));
+        Ok(id)
+    })
+}

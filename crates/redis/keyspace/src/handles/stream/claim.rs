@@ -1,0 +1,183 @@
+//! Gives pending entries of a group to another consumer.
+
+use aryavarth_types::stream::{Entry, Group, Groups, Pending, StreamId};
+
+use super::group::{enter, no_group, note_seen};
+use super::read::charge_pending;
+use super::{GroupAt, Needed, OpenStream, PendingRange, is_idle};
+use crate::error::{CommandError, CommandResult};
+
+/// Number of pending entries that [`GroupAt::claim_from`] checks for each entry that it may return.
+const ATTEMPTS: usize = 10;
+
+/// How entries are claimed. Times are in milliseconds.
+#[derive(Clone, Copy)]
+pub struct Claim {
+    pub min_idle: i64,
+    /// Also claims entries that are not pending.
+    pub is_forced: bool,
+    /// Also makes ids pending whose entries were deleted.
+    pub keeps_deleted: bool,
+    /// Whether the consumer gets the fields. Only that counts as a delivery.
+    pub is_delivery: bool,
+    pub delivered_at: i64,
+    /// Replaces the number of deliveries.
+    pub deliveries: Option<i64>,
+    /// Raises the last id of the group.
+    pub last_id: StreamId,
+}
+
+impl Claim {
+    /// Delivers entries that have been idle for `min_idle`.
+    pub fn new(min_idle: i64, now: i64) -> Claim {
+        let (is_forced, is_delivery, last_id) = (false, true, StreamId::MIN);
+        let (keeps_deleted, delivered_at) = (false, now);
+        Claim {
+            min_idle,
+            is_forced,
+            keeps_deleted,
+            is_delivery,
+            delivered_at,
+            deliveries: None,
+            last_id,
+        }
+    }
+}
+
+impl GroupAt<'_, '_, '_> {
+    /// Gives entries to a consumer, and calls `take` with each of them.
+    pub fn claim(
+        &mut self,
+        consumer: &[u8],
+        ids: &[StreamId],
+        claim: impl FnOnce() -> Result<Claim, CommandError>,
+        mut take: impl FnMut(&Entry<'_>, &Claim),
+    ) -> CommandResult {
+        let mut claimant = Claimant::open(self, consumer, Needed::Pending(self.name, ids))?;
+        let claim = claim()?;
+        charge_pending(self.cx, ids.len(), self.name, consumer)?;
+        claimant.is_changed |= claim.last_id > claimant.group.last_id;
+        claimant.group.last_id = claimant.group.last_id.max(claim.last_id);
+        for id in ids {
+            claimant.found.load_entry(self.cx, *id)?;
+            claimant.claim(*id, &claim, &mut take);
+        }
+        claimant.save(self)
+    }
+
+    /// As [`claim`](GroupAt::claim), for up to `count` pending entries from an id on. Returns the id
+    /// to go on from, or `0-0`, and the ids that were pending although their entries are gone.
+    pub fn claim_from(
+        &mut self,
+        consumer: &[u8],
+        (from, count): (StreamId, usize),
+        claim: &Claim,
+        mut take: impl FnMut(&Entry<'_>, &Claim),
+    ) -> Result<(StreamId, Vec<StreamId>), CommandError> {
+        let attempts = count * ATTEMPTS;
+        let range = PendingRange { from, count: attempts + 1, ..PendingRange::ALL };
+        let mut claimant = Claimant::open(self, consumer, Needed::PendingRange(self.name, &range))?;
+        let candidates = claimant.group.pending.range(from..).map(|(id, _)| *id);
+        let candidates: Vec<StreamId> = candidates.take(attempts + 1).collect();
+        let (mut next, mut claimed, mut gone) = (StreamId::MIN, 0, Vec::new());
+        for (attempt, id) in candidates.into_iter().enumerate() {
+            if attempt == attempts || claimed + gone.len() == count {
+                next = id;
+                break;
+            }
+            claimant.found.load_entry(self.cx, id)?;
+            match claimant.claim(id, claim, &mut take) {
+                Attempt::Claimed => claimed += 1,
+                Attempt::Gone => gone.push(id),
+                Attempt::Unchanged => {}
+            }
+        }
+        charge_pending(self.cx, claimed, self.name, consumer)?;
+        claimant.save(self)?;
+        Ok((next, gone))
+    }
+}
+
+/// The result of a claim of one entry.
+enum Attempt {
+    Claimed,
+    /// The stream no longer has the entry, so it is no longer pending.
+    Gone,
+    Unchanged,
+}
+
+/// A consumer that claims entries. `group` is taken out of `others` until it is saved.
+struct Claimant {
+    found: OpenStream,
+    others: Groups,
+    group: Group,
+    /// The place of the consumer in the group.
+    consumer: usize,
+    now: i64,
+    is_changed: bool,
+    event: Option<&'static str>,
+}
+
+impl Claimant {
+    /// Loads the group, the consumer and some pending entries. Adds the consumer if it is missing.
+    fn open(
+        at: &mut GroupAt<'_, '_, '_>,
+        name: &[u8],
+        pending: Needed<'_>,
+    ) -> Result<Claimant, CommandError> {
+        let missing = || no_group(at.key, at.name);
+        let mut found = at.cx.stream(at.key).open()?.ok_or_else(missing)?;
+        found.load(at.cx, Needed::Consumer(at.name, name))?;
+        found.load(at.cx, pending)?;
+        let (mut others, now) = (found.take_groups()?, at.cx.beginning().time);
+        let mut group = others.remove(at.name).ok_or_else(missing)?;
+        let (consumer, event) = enter(&mut group, name, now);
+        let is_changed = event.is_some() | note_seen(&mut group, consumer, now);
+        Ok(Claimant { found, others, group, consumer, now, is_changed, event })
+    }
+
+    /// Claims an entry, which must be loaded.
+    fn claim(
+        &mut self,
+        id: StreamId,
+        claim: &Claim,
+        take: impl FnOnce(&Entry<'_>, &Claim),
+    ) -> Attempt {
+        let (group, consumer, delivered_at) = (&mut self.group, self.consumer, claim.delivered_at);
+        let Some(entry) = self.found.value.entry(id) else {
+            if claim.keeps_deleted {
+                let deliveries = claim.deliveries.unwrap_or(1);
+                group.pending.insert(id, Pending { consumer, delivered_at, deliveries });
+                self.is_changed = true;
+                return Attempt::Unchanged;
+            }
+            let was_pending = group.pending.remove(&id).is_some();
+            self.is_changed |= was_pending;
+            return if was_pending { Attempt::Gone } else { Attempt::Unchanged };
+        };
+        let is_new = claim.is_forced && !group.pending.contains_key(&id);
+        if is_new {
+            group.pending.insert(id, Pending { consumer, delivered_at, deliveries: 1 });
+        }
+        let Some(pending) = group.pending.get_mut(&id) else { return Attempt::Unchanged };
+        let is_released = group.consumers[pending.consumer].is_holder();
+        if !is_new && !is_released && !is_idle(pending.delivered_at, claim.min_idle, self.now) {
+            return Attempt::Unchanged;
+        }
+        let counted = pending.deliveries.saturating_add(i64::from(claim.is_delivery));
+        *pending =
+            Pending { consumer, delivered_at, deliveries: claim.deliveries.unwrap_or(counted) };
+        group.consumers[consumer].active_at = Some(self.now);
+        self.is_changed = true;
+        take(&entry, claim);
+        Attempt::Claimed
+    }
+
+    fn save(mut self, at: &mut GroupAt<'_, '_, '_>) -> CommandResult {
+        if !self.is_changed {
+            return Ok(());
+        }
+        self.others.insert(at.name.to_vec(), self.group);
+        at.save(self.found, self.others, self.event)
+    }
+}

@@ -1,0 +1,92 @@
+//! Loads what `XREADGROUP` delivers to a consumer.
+//!
+//! The command may read a stream twice, so these functions keep its changed copy of the groups
+//! up to date.
+
+use aryavarth_types::stream::{Groups, StreamId};
+
+use super::{EntryRange, OpenStream, PendingRange, Wanted};
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+
+impl OpenStream {
+    /// Loads up to `count` entries for a consumer, and adds those that are pending to `groups`.
+    pub(super) fn load_wanted(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        groups: &mut Groups,
+        (group, consumer): (&[u8], &[u8]),
+        wanted: Wanted,
+        count: usize,
+    ) -> CommandResult {
+        let last_id = groups.get(group).map(|group| group.last_id).unwrap_or_default();
+        let after = match wanted {
+            Wanted::New => last_id,
+            Wanted::Pending(after) => after,
+        };
+        let Some(from) = after.next().filter(|_| self.is_large()) else { return Ok(()) };
+        if wanted == Wanted::New && last_id >= self.value.last_id {
+            return Ok(());
+        }
+        self.value.put_groups(std::mem::take(groups));
+        if wanted == Wanted::New {
+            self.load_new(cx, group, from, count)?;
+        } else {
+            let range = PendingRange { from, count, consumer: Some(consumer), ..PendingRange::ALL };
+            self.load_pending(cx, group, &range)?;
+        }
+        *groups = self.take_groups()?;
+        if wanted != Wanted::New
+            && let Some(group) = groups.get(group)
+        {
+            let mut ids = group.pending.range(from..).map(|(id, _)| *id);
+            ids.try_for_each(|id| self.load_entry(cx, id))?;
+        }
+        Ok(())
+    }
+
+    /// Loads up to `count` entries from the first id that a group has not read.
+    fn load_new(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        group: &[u8],
+        from: StreamId,
+        count: usize,
+    ) -> CommandResult {
+        self.load_range(cx, EntryRange::starting_at(from, count))?;
+        // The count of read entries depends on the first entry, unless the group has passed it.
+        if self.value.first().is_none_or(|entry| entry.id >= from) {
+            self.load_first(cx)?;
+        }
+        let ids = self.value.range(from, StreamId::MAX).take(count).map(|entry| entry.id);
+        // They may be pending already: `XGROUP SETID` can lower the last id.
+        match ids.enumerate().last() {
+            None => Ok(()),
+            Some((0, only)) => self.load_pending_ids(cx, group, &[only]),
+            Some((_, to)) => {
+                self.load_pending(cx, group, &PendingRange { from, to, ..PendingRange::ALL })
+            }
+        }
+    }
+
+    /// Loads the entries that a consumer may claim, and adds them to `groups`. Returns whether the
+    /// stream has got an index of its pending entries, and should be saved for that alone.
+    pub(super) fn load_claimable(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        groups: &mut Groups,
+        group: &[u8],
+        range: &PendingRange<'_>,
+    ) -> Result<bool, CommandError> {
+        if !self.is_large() {
+            return Ok(false);
+        }
+        self.value.set_groups(groups);
+        self.load_idle(cx, group, range)?;
+        let before = std::mem::replace(groups, self.groups()?);
+        let was_ordered = before.get(group).is_some_and(|group| group.is_ordered);
+        let Some(group) = groups.get(group) else { return Ok(false) };
+        group.pending.keys().try_for_each(|id| self.load_entry(cx, *id))?;
+        Ok(group.is_ordered && !was_ordered)
+    }
+}

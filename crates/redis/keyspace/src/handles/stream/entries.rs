@@ -1,0 +1,182 @@
+//! Loads the entries of a stream, which are stored in pieces of blocks.
+
+use aryavarth_types::list::End;
+use aryavarth_types::stream::{Block, ElementKey, StreamId};
+
+use super::stored_pieces::{PIECES_OF_BLOCK, cache_last, cached_last, each_piece};
+use super::{EntryRange, OpenStream};
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+use crate::handles::elements::Elements;
+
+/// Typical number of entries of a piece, and the most pieces that a range reads in its first step.
+const ENTRIES_OF_PIECE: usize = 3;
+const MOST_EXPECTED: usize = 64;
+
+impl OpenStream {
+    /// As [`each_piece`], which has no pieces if the stream is small.
+    pub(super) fn each_piece(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        start: (StreamId, End),
+        expected: usize,
+        mut take: impl FnMut(&mut OpenStream, Block<'_>) -> bool,
+    ) -> CommandResult {
+        let Some(id) = self.id() else { return Ok(()) };
+        each_piece(&mut Elements::of_stream(cx, id), start, expected, |piece| take(self, piece))
+    }
+
+    /// Loads the piece with this first id. `None` if it does not exist.
+    fn load_piece(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        first_id: StreamId,
+    ) -> Result<Option<&Block<'static>>, CommandError> {
+        self.load_element(cx, ElementKey::Block(first_id))?;
+        Ok(self.value.piece_at(first_id).filter(|piece| piece.first_id == first_id))
+    }
+
+    /// Loads the last piece that does not begin after `id`.
+    pub(super) fn load_piece_at(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        id: StreamId,
+    ) -> CommandResult {
+        let Some(collection) = self.id() else { return Ok(()) };
+        let last = cached_last(&mut Elements::of_stream(cx, collection));
+        if let Some(last) = last.filter(|last| *last <= id)
+            && self.load_piece(cx, last)?.is_some()
+        {
+            return Ok(());
+        }
+        self.each_piece(cx, (id, End::Right), 1, |stream, piece| {
+            stream.insert_piece(piece);
+            false
+        })
+    }
+
+    /// Loads the piece with the first entry. Called before the command deletes entries.
+    pub(super) fn load_first(&mut self, cx: &mut Context<'_, '_>) -> CommandResult {
+        let Some(id) = self.id() else { return Ok(()) };
+        // A summary takes time to compute, and only a writer needs it anyway.
+        if !cx.spec.may_write() {
+            return self.load_range(cx, EntryRange::starting_at(StreamId::MIN, 1));
+        }
+        let cached = Elements::of_stream(cx, id).summary()?.first_piece;
+        if let Some(cached) = cached
+            && self.load_piece(cx, cached)?.is_some_and(|piece| piece.count() > 0)
+        {
+            return Ok(());
+        }
+        let (start, mut first) = (cached.and_then(StreamId::next).unwrap_or_default(), None);
+        self.each_piece(cx, (start, End::Left), 1, |stream, piece| {
+            if piece.count() > 0 {
+                first = Some(piece.first_id);
+                stream.insert_piece(piece);
+            }
+            first.is_none()
+        })?;
+        Elements::of_stream(cx, id).update_summary(|summary| summary.first_piece = first)
+    }
+
+    /// Loads the piece with the last entry, and those after it.
+    pub(super) fn load_last(&mut self, cx: &mut Context<'_, '_>) -> CommandResult {
+        let first = EntryRange::starting_at(StreamId::MIN, 1);
+        self.load_range(cx, EntryRange { end: End::Right, ..first })
+    }
+
+    /// Caches which piece is the last one. Called after an entry was added.
+    pub(super) fn cache_last(&self, cx: &mut Context<'_, '_>) -> CommandResult {
+        match (self.id(), self.value.piece_at(StreamId::MAX)) {
+            (Some(id), Some(last)) => cache_last(&mut Elements::of_stream(cx, id), last.first_id),
+            _ => Ok(()),
+        }
+    }
+
+    /// Loads all pieces of the first block that does not begin before `from`.
+    pub(super) fn load_block(&mut self, cx: &mut Context<'_, '_>, from: StreamId) -> CommandResult {
+        let mut begun = 0;
+        self.each_piece(cx, (from, End::Left), PIECES_OF_BLOCK, |stream, piece| {
+            begun += usize::from(piece.begins_block());
+            if begun == 1 {
+                stream.insert_piece(piece);
+            }
+            begun <= 1
+        })
+    }
+
+    /// Loads the piece that has the entry with this id, if there is one.
+    pub(super) fn load_entry(&mut self, cx: &mut Context<'_, '_>, id: StreamId) -> CommandResult {
+        if self.is_large() && self.value.entry(id).is_none() {
+            self.load_piece_at(cx, id)?;
+        }
+        Ok(())
+    }
+
+    /// Loads entries that will be deleted, and all pieces of the blocks that may become empty.
+    pub(super) fn load_deleted(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        ids: &[StreamId],
+    ) -> CommandResult {
+        let (Some(collection), Some(lowest)) = (self.id(), ids.iter().min()) else { return Ok(()) };
+        Elements::of_stream(cx, collection).update_summary(|summary| {
+            summary.first_block.take_if(|first| *lowest <= first.last_id);
+        })?;
+        let mut ids = ids.to_vec();
+        ids.sort_unstable();
+        let mut whole = None;
+        for id in &ids {
+            self.load_entry(cx, *id)?;
+            let Some(piece) = self.value.piece_at(*id) else { continue };
+            let block_id = piece.block_id();
+            if whole != Some(block_id)
+                && piece.live_entries().all(|entry| ids.binary_search(&entry.id).is_ok())
+            {
+                self.load_block(cx, block_id)?;
+                whole = Some(block_id);
+            }
+        }
+        Ok(())
+    }
+
+    /// Loads the pieces that have the entries of a range.
+    pub(super) fn load_range(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        range: EntryRange,
+    ) -> CommandResult {
+        let mut rest = EntryRange { to: range.to.min(self.value.last_id), ..range };
+        if !self.is_large() || rest.from > rest.to {
+            return Ok(());
+        }
+        let mut start = if rest.end == End::Left { rest.from } else { rest.to };
+        if rest.end == End::Left && start > StreamId::MIN {
+            self.load_piece_at(cx, start)?;
+            let goes_on = self.value.piece_at(start).is_none_or(|piece| pass(&mut rest, piece));
+            let Some(next) = start.next().filter(|_| goes_on) else { return Ok(()) };
+            start = next;
+        }
+        let expected = rest.count.div_ceil(ENTRIES_OF_PIECE).min(MOST_EXPECTED);
+        self.each_piece(cx, (start, rest.end), expected, |stream, piece| {
+            let goes_on = pass(&mut rest, &piece);
+            stream.insert_piece(piece);
+            goes_on
+        })
+    }
+}
+
+/// Subtracts the entries of a piece from a range. Returns whether the range needs the next piece.
+fn pass(range: &mut EntryRange, piece: &Block<'_>) -> bool {
+    let mut last = None;
+    for entry in piece.live_entries() {
+        let is_wanted = (range.from..=range.to).contains(&entry.id);
+        range.count = range.count.saturating_sub(usize::from(is_wanted));
+        last = Some(entry.id);
+    }
+    let has_more = match range.end {
+        End::Left => last.unwrap_or(piece.first_id) < range.to,
+        End::Right => piece.first_id > range.from,
+    };
+    has_more && range.count > 0
+}

@@ -1,0 +1,380 @@
+//! Loads and removes the groups of a stream, their consumers and their pending entries.
+
+use std::collections::{BTreeSet, HashMap};
+
+use aryavarth_types::elements::{CollectionId, Element, Part};
+use aryavarth_types::list::End;
+use aryavarth_types::stream::{
+    ElementKey, GROUP_KEYS, Group, HOLDER, LONGEST_GROUP_NAME, LONGEST_ORDERED_GROUP_NAME,
+    PendingElement, PendingList, StreamId,
+};
+
+use super::open::{Large, OpenStream};
+use super::pending_range::{PendingRange, is_idle};
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+use crate::handles::collections::MALFORMED;
+use crate::handles::elements::Elements;
+use crate::random::random;
+
+/// Maximum number of pending entries whose order one command adds.
+const MOST_ORDERED_AT_ONCE: usize = 1000;
+
+impl OpenStream {
+    /// The collection of a large stream, and the pending list of one of its loaded groups.
+    fn stored_list<'g>(&self, group: &'g [u8]) -> Option<(CollectionId, PendingList<'g>)> {
+        Some((self.id()?, self.value.pending_list(group)?))
+    }
+
+    /// Loads a group without its consumers and pending entries, if it exists.
+    pub(super) fn load_group(&mut self, cx: &mut Context<'_, '_>, name: &[u8]) -> CommandResult {
+        if name.len() > LONGEST_GROUP_NAME {
+            return Ok(());
+        }
+        self.load_element(cx, ElementKey::Group(name))
+    }
+
+    /// Loads all groups without their consumers and pending entries.
+    pub(super) fn load_groups(&mut self, cx: &mut Context<'_, '_>) -> CommandResult {
+        self.load_between(cx, GROUP_KEYS)
+    }
+
+    /// Loads a group with one of its consumers, if they exist.
+    pub(super) fn load_consumer(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        group: &[u8],
+        name: &[u8],
+    ) -> CommandResult {
+        self.load_group(cx, group)?;
+        match self.value.pending_list(group) {
+            Some(list) if group.len() + name.len() <= LONGEST_GROUP_NAME => {
+                self.load_element(cx, ElementKey::Consumer(list, name))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Loads a group with all consumers.
+    pub(super) fn load_consumers(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        group: &[u8],
+    ) -> CommandResult {
+        self.load_group(cx, group)?;
+        let Some(list) = self.value.pending_list(group) else { return Ok(()) };
+        let (from, to) = list.consumer_keys();
+        self.load_between(cx, (&from, &to))
+    }
+
+    /// Loads the elements whose suffixes are in `from..to`.
+    fn load_between(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        (from, to): (&[u8], &[u8]),
+    ) -> CommandResult {
+        let Some(id) = self.id() else { return Ok(()) };
+        let found = Elements::of_stream(cx, id).between(Part::Stream, from, Some(to))?;
+        found.into_iter().try_for_each(|element| self.insert(element))
+    }
+
+    /// Counts the consumers and pending entries of a loaded group without loading them.
+    pub(super) fn count_group(&mut self, cx: &mut Context<'_, '_>, group: &[u8]) -> CommandResult {
+        self.load_consumer(cx, group, HOLDER)?;
+        let Some((id, list)) = self.stored_list(group) else { return Ok(()) };
+        let mut elements = Elements::of_stream(cx, id);
+        let mut count = |(from, to): (Vec<u8>, Vec<u8>)| {
+            elements.count_between(Part::Stream, &from, Some(&to)).map(|count| count as usize)
+        };
+        let consumers = count(list.consumer_keys())?;
+        let pending = count(list.entry_keys(StreamId::MIN, StreamId::MAX))?;
+        self.value.set_totals(group, consumers, pending);
+        Ok(())
+    }
+
+    /// Loads a group with some pending entries and their consumers.
+    pub(super) fn load_pending(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        group: &[u8],
+        range: &PendingRange<'_>,
+    ) -> CommandResult {
+        let (mut missing, mut from) = (range.count, range.from);
+        if let Some(consumer) = range.consumer {
+            self.load_consumer(cx, group, consumer)?;
+            // The search ends at the last entry of the consumer.
+            let (count, first) = self.value.pending_of(group, consumer);
+            (missing, from) = (missing.min(count), from.max(first));
+        }
+        self.load_some_pending(cx, group, (from, range.to), |pending| {
+            let is_wanted = missing > 0 && range.contains(pending.consumer, pending.delivered_at);
+            missing -= usize::from(is_wanted);
+            (is_wanted, missing > 0)
+        })
+    }
+
+    /// Loads a group with all consumers, and with the first `count` pending entries of each. They
+    /// contain the first ones of the group.
+    pub(super) fn load_first_pending(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        group: &[u8],
+        count: usize,
+    ) -> CommandResult {
+        self.load_consumers(cx, group)?;
+        let counts = self.value.group(group).map(Group::pending_counts).unwrap_or_default();
+        let mut missing: usize = counts.into_iter().map(|own| own.min(count)).sum();
+        let mut found = HashMap::<Vec<u8>, usize>::new();
+        self.load_some_pending(cx, group, (StreamId::MIN, StreamId::MAX), |pending| {
+            let own = found.entry(pending.consumer.to_vec()).or_default();
+            *own += 1;
+            let is_wanted = missing > 0 && *own <= count;
+            missing -= usize::from(is_wanted);
+            (is_wanted, missing > 0)
+        })
+    }
+
+    /// Loads a group with the pending entries from one id to another that `choose` wants. It also
+    /// returns whether to go on.
+    fn load_some_pending(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        group: &[u8],
+        (from, to): (StreamId, StreamId),
+        mut choose: impl FnMut(&PendingElement<'_>) -> (bool, bool),
+    ) -> CommandResult {
+        self.load_group(cx, group)?;
+        let Some((id, list)) = self.stored_list(group) else { return Ok(()) };
+        if from > to {
+            return Ok(());
+        }
+        let (from, to) = list.entry_keys(from, to);
+        let mut elements = Elements::of_stream(cx, id);
+        let mut walk = elements.walk(Part::Stream, &from, Some(&to), End::Left);
+        let mut found = Vec::new();
+        while let Some(element) = walk.next(&mut elements)? {
+            let pending = PendingElement::decode(element.value).ok_or(MALFORMED)?;
+            let (is_wanted, goes_on) = choose(&pending);
+            if is_wanted {
+                found.push((element.suffix().to_vec(), element.value.to_vec()));
+            }
+            if !goes_on {
+                break;
+            }
+        }
+        self.insert_pending(cx, group, found)
+    }
+
+    /// Adds pending entries that were read, after their consumers.
+    fn insert_pending(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        group: &[u8],
+        found: Vec<(Vec<u8>, Vec<u8>)>,
+    ) -> CommandResult {
+        let mut consumers = BTreeSet::new();
+        for (_, value) in &found {
+            consumers.insert(PendingElement::decode(value).ok_or(MALFORMED)?.consumer);
+        }
+        consumers.into_iter().try_for_each(|name| self.load_consumer(cx, group, name))?;
+        found.into_iter().try_for_each(|(suffix, value)| self.insert_value(suffix, value))
+    }
+
+    /// Loads a group with the idle pending entries, up to `range.count`: those with the oldest
+    /// delivery. If none is idle, loads only the one with the oldest delivery.
+    pub(super) fn load_idle(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        group: &[u8],
+        range: &PendingRange<'_>,
+    ) -> CommandResult {
+        self.load_group(cx, group)?;
+        let Some((id, list)) = self.stored_list(group) else { return Ok(()) };
+        let PendingRange { count, min_idle, now, .. } = *range;
+        let mut elements = Elements::of_stream(cx, id);
+        if self.value.group(group).is_some_and(|group| group.is_ordered) {
+            let (from, to) = list.delivery_keys();
+            let mut walk = elements.walk(Part::Stream, &from, Some(&to), End::Left);
+            let mut ids = Vec::new();
+            while ids.len() < count
+                && let Some(element) = walk.next(&mut elements)?
+            {
+                let Some(ElementKey::Delivery(_, at, id)) = ElementKey::parse(element.suffix())
+                else {
+                    return Err(MALFORMED);
+                };
+                if !ids.is_empty() && !is_idle(at, min_idle, now) {
+                    break;
+                }
+                ids.push(id);
+            }
+            return self.load_pending_ids(cx, group, &ids);
+        }
+        let (from, to) = list.entry_keys(StreamId::MIN, StreamId::MAX);
+        let mut walk = elements.walk(Part::Stream, &from, Some(&to), End::Left);
+        // In the order of deliveries.
+        let (mut oldest, mut all) = (BTreeSet::new(), Vec::new());
+        while let Some(element) = walk.next(&mut elements)? {
+            let Some(ElementKey::Pending(_, id)) = ElementKey::parse(element.suffix()) else {
+                return Err(MALFORMED);
+            };
+            let pending = PendingElement::decode(element.value).ok_or(MALFORMED)?;
+            if all.len() <= MOST_ORDERED_AT_ONCE {
+                all.push((pending.delivered_at, id));
+            }
+            oldest.insert((pending.delivered_at, id));
+            let is_newest_idle = oldest.last().is_some_and(|(at, _)| is_idle(*at, min_idle, now));
+            if oldest.len() > count || (oldest.len() > 1 && !is_newest_idle) {
+                oldest.pop_last();
+            }
+        }
+        if all.len() <= MOST_ORDERED_AT_ONCE {
+            self.order_pending(group, &all);
+        }
+        let ids: Vec<StreamId> = oldest.into_iter().map(|(_, id)| id).collect();
+        self.load_pending_ids(cx, group, &ids)
+    }
+
+    /// Adds the order of all pending entries of a group, so that the next command finds those with
+    /// the oldest delivery.
+    fn order_pending(&mut self, group: &[u8], all: &[(i64, StreamId)]) {
+        let Some(list) = self.value.pending_list(group) else { return };
+        let Some(large) = &mut self.large else { return };
+        if group.len() > LONGEST_ORDERED_GROUP_NAME {
+            return;
+        }
+        for (at, id) in all {
+            // Those of loaded entries follow from the entries.
+            if !large.loaded.contains_key(&ElementKey::Pending(list, *id).suffix()) {
+                large.added.insert(ElementKey::Delivery(list, *at, *id).suffix());
+            }
+        }
+        self.value.set_ordered(group);
+    }
+
+    /// Loads a group with the pending entries that have these ids.
+    pub(super) fn load_pending_ids(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        group: &[u8],
+        ids: &[StreamId],
+    ) -> CommandResult {
+        self.load_group(cx, group)?;
+        let Some(Large { id: collection, loaded, .. }) = &self.large else { return Ok(()) };
+        let Some(list) = self.value.pending_list(group) else { return Ok(()) };
+        let mut elements = Elements::of_stream(cx, *collection);
+        let mut found = Vec::new();
+        for id in ids {
+            let suffix = ElementKey::Pending(list, *id).suffix();
+            if !loaded.contains_key(&suffix)
+                && let Some(value) = elements.get(Part::Stream, &suffix)?
+            {
+                found.push((suffix, value));
+            }
+        }
+        self.insert_pending(cx, group, found)
+    }
+
+    /// Loads a group with all consumers, and its first and its last pending entry.
+    pub(super) fn load_pending_ends(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        group: &[u8],
+    ) -> CommandResult {
+        self.load_consumers(cx, group)?;
+        self.load_pending(cx, group, &PendingRange { count: 1, ..PendingRange::ALL })?;
+        let Some((id, list)) = self.stored_list(group) else { return Ok(()) };
+        let behind = ElementKey::Pending(list, StreamId::MAX).behind();
+        let mut elements = Elements::of_stream(cx, id);
+        let last = elements.neighbor(Part::Stream, &behind, End::Right)?;
+        // Without pending entries, this is another element.
+        let is_pending = |last: &Element| match ElementKey::parse(last.suffix()) {
+            Some(ElementKey::Pending(other, _)) => other == list,
+            _ => false,
+        };
+        last.filter(is_pending).map_or(Ok(()), |last| self.insert(last))
+    }
+
+    /// Removes a group with its consumers and pending entries. Returns whether it existed. Loads
+    /// what it needs.
+    pub fn remove_group(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        group: &[u8],
+    ) -> Result<bool, CommandError> {
+        self.load_group(cx, group)?;
+        let mut groups = self.groups()?;
+        let existed = groups.remove(group).is_some();
+        if existed {
+            self.remove_pending_list(cx, group)?;
+            self.value.set_groups(&groups);
+        }
+        Ok(existed)
+    }
+
+    /// Removes a consumer with its pending entries, and returns their number. `None` if there is no
+    /// such consumer. Loads what it needs.
+    pub fn remove_consumer(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        group: &[u8],
+        consumer: &[u8],
+    ) -> Result<Option<usize>, CommandError> {
+        self.load_for_removal(cx, group, consumer)?;
+        let mut groups = self.groups()?;
+        let Some(group) = groups.get_mut(group) else { return Ok(None) };
+        let Ok(place) = group.find(consumer) else { return Ok(None) };
+        let pending = group.remove(place);
+        self.value.set_groups(&groups);
+        Ok(Some(pending))
+    }
+
+    /// Removes all consumers and pending entries of a loaded group, however many there are. The
+    /// caller must also remove the group, or give it another generation.
+    fn remove_pending_list(&mut self, cx: &mut Context<'_, '_>, group: &[u8]) -> CommandResult {
+        if self.stored_in_list(cx, group)? > 0
+            && let Some(list) = self.value.pending_list(group)
+            && let Some(large) = &mut self.large
+        {
+            large.added.insert(ElementKey::Removed(list).suffix());
+        }
+        Ok(())
+    }
+
+    /// Number of elements for the consumers and pending entries of a loaded group.
+    fn stored_in_list(
+        &self,
+        cx: &mut Context<'_, '_>,
+        group: &[u8],
+    ) -> Result<usize, CommandError> {
+        let Some((id, list)) = self.stored_list(group) else { return Ok(0) };
+        let (from, to) = list.keys();
+        let mut elements = Elements::of_stream(cx, id);
+        Ok(elements.count_between(Part::Stream, &from, Some(&to))? as usize)
+    }
+
+    /// Loads a group from which a consumer will be removed, with its pending entries. If the rest of
+    /// the group is far smaller, loads that instead, and moves it to a new list.
+    fn load_for_removal(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        group: &[u8],
+        consumer: &[u8],
+    ) -> CommandResult {
+        self.load_consumer(cx, group, consumer)?;
+        let (own, _) = self.value.pending_of(group, consumer);
+        let others = self.stored_in_list(cx, group)?.saturating_sub(own + 1);
+        // To move an entry, two elements are written.
+        if own <= 2 * others + 2 {
+            let range = PendingRange { consumer: Some(consumer), ..PendingRange::ALL };
+            return self.load_pending(cx, group, &range);
+        }
+        self.load_consumers(cx, group)?;
+        let count = self.value.group(group).map_or(0, Group::pending_count) - own;
+        let range = PendingRange { count, except: Some(consumer), ..PendingRange::ALL };
+        self.load_pending(cx, group, &range)?;
+        self.remove_pending_list(cx, group)?;
+        self.value.set_generation(group, random());
+        Ok(())
+    }
+}

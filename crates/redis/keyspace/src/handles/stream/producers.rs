@@ -1,0 +1,233 @@
+//! Idempotent producers: adds an entry only once, however often its message is sent.
+//!
+//! An entry and its message are in one batch. Each new message removes some that have expired.
+
+use aryavarth_types::elements::{CollectionId, Part};
+use aryavarth_types::list::End;
+use aryavarth_types::stream::{
+    LONGEST_MESSAGE, Message, NewId, Producers, Retention, Sent, SentBy, StreamId, Tracked,
+};
+
+use super::{Missing, NewEntry, OpenStream, StreamAt, next_id};
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+use crate::handles::collections::MALFORMED;
+use crate::handles::elements::Elements;
+
+/// Maximum number of expired messages that a new one removes, and of those beyond the maximum size.
+const REMOVED_AT_ONCE: usize = 4;
+
+const NO_ENTRY: CommandError = CommandError::text("ERR No such message in stream");
+const OTHER_ENTRY: CommandError =
+    CommandError::text("ERR IID already exists for this producer with a different stream ID");
+
+impl StreamAt<'_, '_, '_> {
+    /// As [`add`](StreamAt::add), but only returns the id of the earlier entry if the message is known.
+    pub fn add_once(
+        &mut self,
+        entry: &NewEntry<'_>,
+        message: &Message,
+    ) -> Result<Option<StreamId>, CommandError> {
+        check_message(self.cx, message)?;
+        // A Redis passes on a new entry with its id, and a repetition with `*`. Its decision counts:
+        // the message may have expired since.
+        let is_automatic = entry.id == NewId::Automatic;
+        let is_repetition = is_automatic && self.cx.caller.sender.is_trusted();
+        let mut found = match self.open()? {
+            None if entry.missing == Missing::Leave || is_repetition => return Ok(None),
+            found => found.unwrap_or_default(),
+        };
+        let known = recall(&mut found, self.cx, message, entry.now)?;
+        if is_repetition || (is_automatic && known.is_some()) {
+            let producers = producers_of(&mut found, self.cx);
+            producers.duplicates = producers.duplicates.wrapping_add(1);
+            return found.save(self.cx, self.key, None).map(|()| known);
+        }
+        let id = next_id(self.cx, &mut found, entry)?;
+        remember(&mut found, self.cx, message, id, entry.now)?;
+        self.append(found, id, entry).map(Some)
+    }
+
+    /// Notes that an entry has come from a message. `now` is the time of day.
+    pub fn record_message(
+        &mut self,
+        message: impl FnOnce() -> Result<Message, CommandError>,
+        id: StreamId,
+        now: u64,
+    ) -> CommandResult {
+        let mut found = self.open()?.ok_or(CommandError::NoSuchKey)?;
+        let message = message()?;
+        check_message(self.cx, &message)?;
+        found.load_entry(self.cx, id)?;
+        found.value.entry(id).ok_or(NO_ENTRY)?;
+        match recall(&mut found, self.cx, &message, now)? {
+            Some(known) if known == id => return Ok(()),
+            // By the clock of a primary, the earlier message may have expired.
+            Some(_) if !self.cx.caller.sender.is_trusted() => return Err(OTHER_ENTRY),
+            _ => remember(&mut found, self.cx, &message, id, now)?,
+        }
+        found.save(self.cx, self.key, None)
+    }
+
+    /// Sets how long messages are remembered. If that changes, all are forgotten.
+    pub fn set_retention(
+        &mut self,
+        change: impl FnOnce(Retention) -> Result<Retention, CommandError>,
+    ) -> CommandResult {
+        let mut found = self.open()?.ok_or(CommandError::NoSuchKey)?;
+        let producers = producers_of(&mut found, self.cx);
+        let retention = change(producers.retention)?;
+        if retention == producers.retention {
+            return Ok(());
+        }
+        producers.set_retention(retention);
+        found.save(self.cx, self.key, None)
+    }
+}
+
+/// The first use gives a stream the retention of the settings.
+fn producers_of<'s>(stream: &'s mut OpenStream, cx: &Context<'_, '_>) -> &'s mut Producers {
+    stream.value.producers.get_or_insert_with(|| {
+        let config = cx.config().current();
+        let retention = Retention {
+            seconds: config.stream_idmp_duration.into(),
+            max_size: config.stream_idmp_maxsize.into(),
+        };
+        Box::new(Producers { retention, ..Producers::default() })
+    })
+}
+
+fn check_message(cx: &mut Context<'_, '_>, message: &Message) -> CommandResult {
+    let length = message.producer.len() + message.name.len();
+    if length > LONGEST_MESSAGE && !cx.caller.sender.is_trusted() {
+        return Err(CommandError::because(format!(
+            "the producer ID and the idempotent ID have more than {LONGEST_MESSAGE} bytes"
+        ))
+        .into_limit());
+    }
+    Ok(())
+}
+
+/// The collection of a large stream with producers, their epoch, and the lowest id that has not expired.
+fn stored_messages(stream: &OpenStream, now: u64) -> Option<(CollectionId, u64, StreamId)> {
+    let producers = stream.value.producers.as_ref()?;
+    Some((stream.id()?, producers.epoch, producers.retention.oldest(now)))
+}
+
+/// Loads a message. Returns the id of its entry, unless it has expired.
+fn recall(
+    stream: &mut OpenStream,
+    cx: &mut Context<'_, '_>,
+    message: &Message,
+    now: u64,
+) -> Result<Option<StreamId>, CommandError> {
+    if let Some((collection, epoch, _)) = stored_messages(stream, now)
+        && let sent = Sent::new(epoch, message, StreamId::MIN)
+        && sent.fits()
+        && let Some(value) =
+            Elements::of_stream(cx, collection).get(Part::Stream, &sent.suffix(SentBy::Name))?
+    {
+        insert_sent(stream, sent.with_value(SentBy::Name, &value).ok_or(MALFORMED)?)?;
+    }
+    let Some(producers) = &stream.value.producers else { return Ok(None) };
+    Ok(producers.ids.get(message).copied().filter(|id| *id >= producers.retention.oldest(now)))
+}
+
+/// Adds a message after [`recall`], and removes those that must make room.
+fn remember(
+    stream: &mut OpenStream,
+    cx: &mut Context<'_, '_>,
+    message: &Message,
+    id: StreamId,
+    now: u64,
+) -> CommandResult {
+    let max_size = producers_of(stream, cx).retention.max_size as usize;
+    let excess = |count: usize| (count + 1).saturating_sub(max_size).min(REMOVED_AT_ONCE);
+    let mut stored = None;
+    if let Some((collection, epoch, oldest)) = stored_messages(stream, now)
+        && Sent::new(epoch, message, id).fits()
+    {
+        load_sent(stream, cx, collection, &Sent::outdated(epoch, oldest), REMOVED_AT_ONCE)?;
+        let own = Sent::of_producer(epoch, &message.producer, oldest);
+        let own_count = count(cx, collection, &own)?;
+        load_sent(stream, cx, collection, &own, excess(own_count))?;
+        stored = Some(own_count);
+    }
+    let producers = stream.value.producers.get_or_insert_default();
+    producers.remove_expired(now);
+    let own_count = stored.unwrap_or_else(|| producers.of(&message.producer).count());
+    let replaced = usize::from(producers.ids.remove(message).is_some());
+    producers.remove_oldest(&message.producer, excess(own_count.saturating_sub(replaced)));
+    producers.ids.insert(message.clone(), id);
+    producers.added = producers.added.wrapping_add(1);
+    Ok(())
+}
+
+/// Loads the first `most` messages of a range. Saving removes those of earlier epochs.
+fn load_sent(
+    stream: &mut OpenStream,
+    cx: &mut Context<'_, '_>,
+    collection: CollectionId,
+    range: &(Vec<u8>, Vec<u8>),
+    most: usize,
+) -> CommandResult {
+    for suffix in first_suffixes(cx, collection, range, most)? {
+        insert_sent(stream, Sent::parse(&suffix).ok_or(MALFORMED)?.1)?;
+    }
+    Ok(())
+}
+
+/// The elements of a message follow from any one of them, so the others need not be read.
+fn insert_sent(stream: &mut OpenStream, sent: Sent<'_>) -> CommandResult {
+    SentBy::ALL.into_iter().try_for_each(|by| stream.insert_value(sent.suffix(by), sent.value(by)))
+}
+
+/// Counts the producers and messages of a large stream without loading them.
+pub(super) fn count_messages(
+    stream: &mut OpenStream,
+    cx: &mut Context<'_, '_>,
+    now: u64,
+) -> CommandResult {
+    let Some((collection, epoch, oldest)) = stored_messages(stream, now) else { return Ok(()) };
+    let messages = count(cx, collection, &Sent::current(epoch, oldest))?;
+    cx.work().expect_elements(messages as u64)?;
+    let (mut tracked, mut rest) =
+        (Tracked { producers: 0, messages }, Sent::of_all_producers(epoch));
+    let mut seen = 0;
+    while seen < messages
+        && let Some(suffix) = first_suffixes(cx, collection, &rest, 1)?.pop()
+    {
+        let (_, sent) = Sent::parse(&suffix).ok_or(MALFORMED)?;
+        let own = Sent::of_producer(epoch, sent.producer, oldest);
+        let own_count = count(cx, collection, &own)?;
+        tracked.producers += usize::from(own_count > 0);
+        (seen, rest.0) = (seen + own_count, own.1);
+    }
+    stream.value.producers.get_or_insert_default().stored = Some(tracked);
+    Ok(())
+}
+
+fn count(
+    cx: &mut Context<'_, '_>,
+    collection: CollectionId,
+    (from, to): &(Vec<u8>, Vec<u8>),
+) -> Result<usize, CommandError> {
+    Ok(Elements::of_stream(cx, collection).count_between(Part::Stream, from, Some(to))? as usize)
+}
+
+fn first_suffixes(
+    cx: &mut Context<'_, '_>,
+    collection: CollectionId,
+    (from, to): &(Vec<u8>, Vec<u8>),
+    most: usize,
+) -> Result<Vec<Vec<u8>>, CommandError> {
+    let mut elements = Elements::of_stream(cx, collection);
+    let (mut walk, mut found) =
+        (elements.walk(Part::Stream, from, Some(to), End::Left), Vec::new());
+    while found.len() < most
+        && let Some(element) = walk.next(&mut elements)?
+    {
+        found.push(element.suffix().to_vec());
+    }
+    Ok(found)
+}

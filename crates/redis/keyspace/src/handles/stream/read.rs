@@ -1,0 +1,247 @@
+//! Delivers entries to a consumer of a group.
+
+use aryavarth_types::stream::{Entry, Extent, Group, Groups, Pending, Stream, StreamId};
+use aryavarth_write_path::planted;
+
+use super::group::{enter, note_seen};
+use super::{Needed, OpenStream, PendingRange, is_idle};
+use crate::Context;
+use crate::error::{CommandError, CommandResult, clipped};
+use crate::handles::context::Mode;
+use crate::handles::copies::OVERHEAD;
+use crate::handles::distinct_keys::DistinctKeys;
+
+/// The entries that a consumer asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wanted {
+    /// `>`: those that no consumer has.
+    New,
+    /// Its own pending ones after this id.
+    Pending(StreamId),
+}
+
+/// Whether delivered entries become pending.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Delivery {
+    UntilAcknowledged,
+    /// `NOACK`
+    Once,
+}
+
+/// A consumer that reads from several streams, each of which has a group of the same name.
+pub struct GroupReader<'a> {
+    pub group: &'a [u8],
+    pub consumer: &'a [u8],
+    pub delivery: Delivery,
+    /// Maximum number of entries of each stream.
+    pub count: usize,
+    /// Before new entries, claims those that have been pending for so many milliseconds.
+    pub min_idle: Option<i64>,
+}
+
+/// An entry that a consumer gets.
+pub struct Delivered<'e> {
+    pub id: StreamId,
+    /// `None` if the entry was removed after its last delivery.
+    pub entry: Option<Entry<'e>>,
+    /// If it was claimed: the milliseconds since its last delivery, and the number of deliveries before.
+    pub claimed: Option<(i64, i64)>,
+}
+
+impl GroupReader<'_> {
+    /// Delivers the wanted entries of each key, and calls `take` with them, even if there are none. Then
+    /// saves all streams, or none. With `min_idle`, returns the milliseconds until another entry can be
+    /// claimed.
+    ///
+    /// # Errors
+    /// The first error in the order of the keys: `NOGROUP`, or the one in `wanted`. Then those of the write.
+    pub fn read<'k>(
+        &self,
+        cx: &mut Context<'_, '_>,
+        keys: impl Iterator<Item = &'k [u8]>,
+        wanted: impl Iterator<Item = Result<Wanted, CommandError>>,
+        mut take: impl FnMut(&[u8], Wanted, &[Delivered<'_>]),
+    ) -> Result<Option<i64>, CommandError> {
+        let DistinctKeys { keys, places } = DistinctKeys::of(keys);
+        let (mut streams, mut reads) = (Vec::new(), Vec::new());
+        for (place, wanted) in places.into_iter().zip(wanted) {
+            if place == streams.len() {
+                streams.push(hold(cx, keys[place], (self.group, self.consumer))?);
+            }
+            reads.push((place, wanted?));
+        }
+        let (now, count, mut pause) = (cx.beginning().time, self.count, self.min_idle);
+        for (place, wanted) in reads {
+            let Held { key, found, groups, is_changed, event } = &mut streams[place];
+            found.load_wanted(cx, groups, (self.group, self.consumer), wanted, count)?;
+            let min_idle = self.min_idle.filter(|_| wanted == Wanted::New);
+            if let Some(min_idle) = min_idle {
+                let range = PendingRange { count, min_idle, now, ..PendingRange::ALL };
+                *is_changed |= found.load_claimable(cx, groups, self.group, &range)?;
+            }
+            let Some(group) = groups.get_mut(self.group) else { continue };
+            let (consumer, creation) = enter(group, self.consumer, now);
+            *event = event.or(creation);
+            let (stream, delivered) = (&found.value, Vec::new());
+            let mut read =
+                Read { stream, group, consumer, now, count, delivered, is_changed: false };
+            if let Some(min_idle) = min_idle {
+                read.claim(min_idle);
+            }
+            match wanted {
+                Wanted::New => read.deliver_new(self.delivery),
+                Wanted::Pending(after) => read.repeat(after),
+            }
+            charge_pending(cx, read.delivered.len(), self.group, self.consumer)?;
+            take(key, wanted, &read.delivered);
+            *is_changed |= read.is_changed || creation.is_some();
+            // A command that waits runs again after each write. That must not write the stream each
+            // time.
+            *is_changed |= note_seen(group, consumer, now) && cx.mode == Mode::Single;
+            if let Some(min_idle) = min_idle {
+                pause = pause.min(Some(time_to_claim(group, min_idle, now)));
+            }
+        }
+        save_all(cx, streams)?;
+        Ok(pause)
+    }
+}
+
+/// Called before pending entries are written. Each repeats the group and consumer names.
+pub(super) fn charge_pending(
+    cx: &mut Context<'_, '_>,
+    count: usize,
+    group: &[u8],
+    consumer: &[u8],
+) -> CommandResult {
+    cx.reserve(count * 2 * (group.len() + consumer.len() + OVERHEAD))
+}
+
+/// A stream that is read; the command may name it twice.
+struct Held<'a> {
+    key: &'a [u8],
+    found: OpenStream,
+    groups: Groups,
+    is_changed: bool,
+    event: Option<&'static str>,
+}
+
+impl Held<'_> {
+    fn save(self, cx: &mut Context<'_, '_>) -> CommandResult {
+        self.found.save(cx, self.key, self.event)
+    }
+}
+
+/// Milliseconds until the pending entry with the oldest delivery has been idle for `min_idle`. If
+/// there is none, one that becomes pending now.
+fn time_to_claim(group: &Group, min_idle: i64, now: i64) -> i64 {
+    let oldest = group.pending.values().map(|pending| pending.delivered_at).min();
+    oldest.unwrap_or(now).saturating_add(min_idle).saturating_sub(now)
+}
+
+fn hold<'a>(
+    cx: &mut Context<'_, '_>,
+    key: &'a [u8],
+    (group, consumer): (&[u8], &[u8]),
+) -> Result<Held<'a>, CommandError> {
+    let missing = || {
+        CommandError::new(format!(
+            "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option",
+            String::from_utf8_lossy(key),
+            clipped(group)
+        ))
+    };
+    let mut found = cx.stream(key).open()?.ok_or_else(missing)?;
+    found.load(cx, Needed::Consumer(group, consumer))?;
+    let groups = found.take_groups()?;
+    if !groups.contains_key(group) {
+        return Err(missing());
+    }
+    Ok(Held { key, found, groups, is_changed: false, event: None })
+}
+
+/// Writes the streams that have changed, or none if one of them is refused.
+fn save_all(cx: &mut Context<'_, '_>, mut streams: Vec<Held<'_>>) -> CommandResult {
+    streams.retain(|held| held.is_changed);
+    for held in &mut streams {
+        held.found.value.put_groups(std::mem::take(&mut held.groups));
+    }
+    if streams.len() > 1 {
+        cx.limits()
+            .check_all(streams.iter().map(|held| (held.key, held.found.written_length())))?;
+        return cx.write_together(|cx| streams.into_iter().try_for_each(|held| held.save(cx)));
+    }
+    streams.into_iter().try_for_each(|held| held.save(cx))
+}
+
+/// A consumer that reads from one stream.
+struct Read<'r> {
+    stream: &'r Stream<'static>,
+    group: &'r mut Group,
+    consumer: usize,
+    now: i64,
+    /// Maximum length of `delivered`.
+    count: usize,
+    delivered: Vec<Delivered<'r>>,
+    is_changed: bool,
+}
+
+impl Read<'_> {
+    /// Delivers entries that are pending for any consumer, and were delivered at least `min_idle`
+    /// ago. Those with the oldest delivery are first.
+    fn claim(&mut self, min_idle: i64) {
+        let (pending, now) = (self.group.pending.iter(), self.now);
+        let idle = pending.filter(|(_, pending)| is_idle(pending.delivered_at, min_idle, now));
+        let mut idle: Vec<_> = idle.map(|(id, pending)| (pending.delivered_at, *id)).collect();
+        idle.sort_unstable();
+        idle.truncate(self.count);
+        self.is_changed |= !idle.is_empty();
+        for (delivered_at, id) in idle {
+            let entry = self.stream.entry(id);
+            if entry.is_none() {
+                self.group.pending.remove(&id);
+            }
+            let Some(pending) = self.group.pending.get_mut(&id) else { continue };
+            let claimed = Some((now.saturating_sub(delivered_at).max(0), pending.deliveries));
+            self.delivered.push(Delivered { id, entry, claimed });
+            (pending.consumer, pending.delivered_at) = (self.consumer, now);
+            pending.deliveries = pending.deliveries.saturating_add(1);
+            self.group.consumers[self.consumer].active_at = Some(now);
+        }
+    }
+
+    /// Delivers entries that no consumer has.
+    fn deliver_new(&mut self, delivery: Delivery) {
+        let Some(from) = self.group.last_id.next() else { return };
+        let (stream, mut extent) = (self.stream, None);
+        for entry in stream.range(from, StreamId::MAX).take(self.count - self.delivered.len()) {
+            let id = entry.id;
+            if !planted::stream_entry_is_repeated() {
+                extent.get_or_insert_with(|| Extent::of(stream)).advance(self.group, id);
+            }
+            if delivery == Delivery::UntilAcknowledged && !planted::pending_entry_is_lost() {
+                let (consumer, delivered_at) = (self.consumer, self.now);
+                self.group.pending.insert(id, Pending { consumer, delivered_at, deliveries: 1 });
+                self.group.consumers[consumer].active_at = Some(self.now);
+            }
+            self.delivered.push(Delivered { id, entry: Some(entry), claimed: None });
+            self.is_changed = true;
+        }
+    }
+
+    /// Delivers the pending entries of the consumer again.
+    fn repeat(&mut self, after: StreamId) {
+        let Some(from) = after.next() else { return };
+        let pending = self.group.pending.range_mut(from..);
+        let own = pending.filter(|(_, pending)| pending.consumer == self.consumer);
+        for (&id, pending) in own.take(self.count) {
+            let entry = self.stream.entry(id);
+            if entry.is_some() {
+                pending.delivered_at = self.now;
+                pending.deliveries = pending.deliveries.saturating_add(1);
+                self.is_changed = true;
+            }
+            self.delivered.push(Delivered { id, entry, claimed: None });
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Removes entries with regard to the groups that refer to them.
+
+use aryavarth_types::stream::{DeletionPolicy, StreamId};
+
+use super::{GroupAt, Needed, OpenStream, StreamAt};
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+
+/// What has happened to an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Removal {
+    /// There is no such entry, or it is not pending in the group that acknowledges it.
+    NotFound,
+    Removed,
+    /// A group has not read or acknowledged the entry, so it remains.
+    Referenced,
+}
+
+impl StreamAt<'_, '_, '_> {
+    /// As [`remove`](StreamAt::remove), by a policy for groups. `None` if the stream does not exist.
+    pub fn remove_with(
+        &mut self,
+        policy: DeletionPolicy,
+        ids: impl FnOnce() -> Result<Vec<StreamId>, CommandError>,
+    ) -> Result<Option<Vec<Removal>>, CommandError> {
+        let Some(mut found) = self.open()? else { return Ok(None) };
+        let ids = ids()?;
+        load(self.cx, &mut found, policy, &ids)?;
+        let mut groups = found.groups()?;
+        let (mut removed, mut released) = (0, 0);
+        let remove = |id: StreamId| {
+            let Some(references) = policy.release(&mut groups, id) else {
+                return Removal::Referenced;
+            };
+            released += references;
+            if !found.value.delete(id) {
+                return Removal::NotFound;
+            }
+            removed += 1;
+            Removal::Removed
+        };
+        let outcomes = ids.into_iter().map(remove).collect();
+        if released > 0 {
+            found.value.set_groups(&groups);
+        }
+        if removed + released > 0 {
+            found.save(self.cx, self.key, (removed > 0).then_some("xdel"))?;
+        }
+        Ok(Some(outcomes))
+    }
+}
+
+impl GroupAt<'_, '_, '_> {
+    /// Acknowledges entries, and removes those that were pending. `None` without the group.
+    pub fn acknowledge_and_remove(
+        &mut self,
+        policy: DeletionPolicy,
+        ids: impl FnOnce() -> Result<Vec<StreamId>, CommandError>,
+    ) -> Result<Option<Vec<Removal>>, CommandError> {
+        let Some(mut found) = self.cx.stream(self.key).open()? else { return Ok(None) };
+        found.load(self.cx, Needed::Group(self.name))?;
+        if !found.groups()?.contains_key(self.name) {
+            return Ok(None);
+        }
+        let ids = ids()?;
+        load(self.cx, &mut found, policy, &ids)?;
+        found.load(self.cx, Needed::Pending(self.name, &ids))?;
+        let mut groups = found.groups()?;
+        let (mut acknowledged, mut removed) = (0, 0);
+        let remove = |id: StreamId| {
+            if groups.get_mut(self.name).and_then(|group| group.pending.remove(&id)).is_none() {
+                return Removal::NotFound;
+            }
+            acknowledged += 1;
+            if policy.release(&mut groups, id).is_none() {
+                return Removal::Referenced;
+            }
+            removed += usize::from(found.value.delete(id));
+            Removal::Removed
+        };
+        let outcomes = ids.into_iter().map(remove).collect();
+        if acknowledged > 0 {
+            self.save(found, groups, (removed > 0).then_some("xdel"))?;
+        }
+        Ok(Some(outcomes))
+    }
+}
+
+/// Loads entries, and what a policy needs to know of the groups.
+fn load(
+    cx: &mut Context<'_, '_>,
+    stream: &mut OpenStream,
+    policy: DeletionPolicy,
+    ids: &[StreamId],
+) -> CommandResult {
+    stream.load(cx, Needed::Deleted(ids))?;
+    match policy {
+        DeletionPolicy::KeepReferences => Ok(()),
+        _ => stream.load(cx, Needed::References(ids)),
+    }
+}

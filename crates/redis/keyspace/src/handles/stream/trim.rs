@@ -1,0 +1,152 @@
+//! Removes the oldest entries of a stream, and reads only the pieces that decide about them.
+
+use aryavarth_types::list::End;
+use aryavarth_types::stream::{
+    BlockSummary, DeletionPolicy, EntryTrimming, Precision, StreamId, Threshold, Trim, Trimming,
+};
+
+use super::stored_pieces::{PIECES_OF_BLOCK, each_piece};
+use super::{OpenStream, PendingRange};
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+use crate::handles::collections::MALFORMED;
+use crate::handles::elements::Elements;
+
+/// Whether trimming may remove something from a large stream when it has `count` entries.
+pub(super) fn may_trim(
+    elements: &mut Elements<'_, '_, '_>,
+    trim: Option<Trim>,
+    policy: DeletionPolicy,
+    count: usize,
+) -> Result<bool, CommandError> {
+    let Some(trim) = trim.filter(|trim| !trim.keeps_all_of(count)) else { return Ok(false) };
+    let summary = elements.summary()?;
+    if policy != DeletionPolicy::KeepReferences || trim.precision == Precision::Exact {
+        return Ok(!matches!(trim.threshold, Threshold::Id(id) if Some(id) <= summary.first_piece));
+    }
+    let first = match summary.first_block {
+        Some(first) => Some(first),
+        None => find_first_block(elements)?,
+    };
+    Ok(first.is_none_or(|first| !trim.keeps_block(first, count)))
+}
+
+/// Reads the first block, and caches its summary.
+fn find_first_block(
+    elements: &mut Elements<'_, '_, '_>,
+) -> Result<Option<BlockSummary>, CommandError> {
+    let mut first = None::<BlockSummary>;
+    each_piece(elements, (StreamId::MIN, End::Left), PIECES_OF_BLOCK, |piece| {
+        first = match first {
+            None => Some(piece.summary()),
+            Some(_) if piece.begins_block() => return false,
+            Some(first) => Some(first.followed_by(piece.summary())),
+        };
+        true
+    })?;
+    elements.update_summary(|summary| summary.first_block = first)?;
+    Ok(first)
+}
+
+impl OpenStream {
+    /// Removes entries, and returns how many. Loads what it needs.
+    pub(super) fn trim(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        trim: Option<Trim>,
+        policy: DeletionPolicy,
+    ) -> Result<usize, CommandError> {
+        let Some(trim) = trim.filter(|it| !it.keeps_all_of(self.value.count())) else {
+            return Ok(0);
+        };
+        if let Some(id) = self.id() {
+            Elements::of_stream(cx, id).update_summary(|summary| summary.first_block = None)?;
+        }
+        if let Some(unchanged) = &mut self.unchanged {
+            unchanged.trimming = Some(policy);
+        }
+        if policy != DeletionPolicy::KeepReferences {
+            return self.trim_entries(cx, EntryTrimming::new(trim, policy, &self.value));
+        }
+        let mut trimming = Trimming::new(trim, &self.value);
+        if self.is_large() && !self.load_up_to_kept(cx, trim)? {
+            self.trim_stored(cx, &mut trimming)?;
+        }
+        Ok(self.value.continue_trimming(trimming))
+    }
+
+    /// Loads the pieces of the first block from its first entry to one that exact trimming keeps.
+    /// Returns whether it has found such an entry.
+    fn load_up_to_kept(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        trim: Trim,
+    ) -> Result<bool, CommandError> {
+        if trim.precision != Precision::Exact {
+            return Ok(false);
+        }
+        self.load_first(cx)?;
+        let mut remaining = self.value.count();
+        let first = self.value.first().and_then(|entry| self.value.piece_at(entry.id));
+        let Some(first) = first else { return Ok(false) };
+        let mut is_found = trim.keeps_entry_of(first, &mut remaining);
+        if let Some(next) = first.first_id.next().filter(|_| !is_found) {
+            self.each_piece(cx, (next, End::Left), 1, |stream, piece| {
+                if piece.begins_block() {
+                    return false;
+                }
+                is_found = trim.keeps_entry_of(&piece, &mut remaining);
+                stream.insert_piece(piece);
+                !is_found
+            })?;
+        }
+        Ok(is_found)
+    }
+
+    /// Removes whole blocks of a large stream, and loads the first one that remains. There may be
+    /// many, so only the keys of the removed ones stay in memory.
+    fn trim_stored(&mut self, cx: &mut Context<'_, '_>, trimming: &mut Trimming) -> CommandResult {
+        // The description of the change needs only the number of the removed entries.
+        let (unchanged, mut has_block) = (self.unchanged.take(), false);
+        let start = (StreamId::MIN, End::Left);
+        let outcome = self.each_piece(cx, start, 2 * PIECES_OF_BLOCK, |stream, piece| {
+            if has_block && piece.begins_block() && !stream.value.trim_whole_block(trimming) {
+                return false;
+            }
+            has_block = true;
+            stream.insert_piece(piece);
+            true
+        });
+        self.unchanged = unchanged;
+        outcome
+    }
+
+    /// Removes entries one by one, and returns how many. Loads the blocks that contain them, and
+    /// all groups.
+    fn trim_entries(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        mut trimming: EntryTrimming,
+    ) -> Result<usize, CommandError> {
+        let mut previous = StreamId::MIN;
+        while !trimming.is_finished()
+            && let Some(from) = previous.next()
+        {
+            self.load_block(cx, from)?;
+            let block = self.value.block_after(previous);
+            let Some(block) = block.filter(|block| trimming.concerns(block)) else { break };
+            if previous == StreamId::MIN {
+                self.load_groups(cx)?;
+            }
+            let range =
+                PendingRange { from: block.first_id, to: block.last_id, ..PendingRange::ALL };
+            let groups = self.value.group_names();
+            groups.iter().try_for_each(|group| self.load_pending(cx, group, &range))?;
+            if !self.value.trim_block(block, &mut trimming).ok_or(MALFORMED)? {
+                break;
+            }
+            previous = block.first_id;
+        }
+        Ok(trimming.deleted())
+    }
+}

@@ -1,0 +1,435 @@
+//! The string at a key.
+
+use std::ops::Range;
+
+use aryavarth::{Effect, EntryRef, UnixMillis, ValuePart, ValueTag};
+use aryavarth_resp::Reply;
+use aryavarth_settings::KeyEvents;
+use aryavarth_types::bits::{self, Bit, Search, Span};
+use aryavarth_types::elements::CollectionId;
+use aryavarth_types::float::LONGEST_NUMBER;
+use aryavarth_types::types::ValueType;
+
+use super::collections::{Found, MALFORMED};
+use super::context::{FoundRoot, LARGE, Value};
+use super::long_string::LongString;
+use super::open_string::OpenString;
+use super::write::{EXPIRE, Event, PERSIST};
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+
+const SET: Event = (KeyEvents::STRING, "set");
+/// Bytes that `BITCOUNT` and `BITPOS` read without the rest of a record.
+const SHORT_RANGE: usize = 1024;
+
+/// The string at a key, which may not exist.
+///
+/// All functions fail with `WRONGTYPE` if the key has a value of another type, or if the store cannot be
+/// read. `take` may be called twice; the last result counts.
+pub struct StringAt<'h, 'c, 's> {
+    pub(super) cx: &'h mut Context<'c, 's>,
+    pub(super) key: &'h [u8],
+}
+
+/// What [`StringAt::show`] has found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shown {
+    String { expires_at: Option<UnixMillis> },
+    OtherType,
+    Missing,
+}
+
+/// What the record of a key has.
+enum Record {
+    Shown(Shown),
+    /// A string in chunks, with its deadline. It has no id if its root is malformed.
+    Chunks(Option<CollectionId>, Option<UnixMillis>),
+    /// A string of this length, which another thread copies if possible.
+    Long(usize),
+}
+
+impl StringAt<'_, '_, '_> {
+    /// Length in bytes; 0 if the string does not exist.
+    pub fn len(&mut self) -> Result<usize, CommandError> {
+        let plain = |entry: EntryRef<'_>, length| (entry.tag == ValueTag::PLAIN).then_some(length);
+        if let Some(length) = self.cx.look_up_part(self.key, ValuePart::Start, plain)? {
+            self.cx.counted(self.key, Some(()));
+            return Ok(length);
+        }
+        let length = |entry: EntryRef<'_>| entry.value.len();
+        match self.cx.collections().find_collection(self.key, ValueType::String, length)? {
+            Found::Missing => Ok(0),
+            Found::Small(length) => Ok(length),
+            Found::Large(root) => Ok(LongString::open(self.cx, root.id)?.length),
+        }
+    }
+
+    /// As [`len`](StringAt::len), without counting a hit or a miss. `None` if the value has another type.
+    pub fn peek_len(&mut self) -> Result<Option<usize>, CommandError> {
+        match self.cx.look_up_start(self.key, |entry, length| (entry.tag, length))? {
+            None => Ok(Some(0)),
+            Some((ValueTag::PLAIN, length)) => Ok(Some(length)),
+            Some((tag, _)) if tag == ValueType::String.root_tag() => self.len().map(Some),
+            Some(_) => Ok(None),
+        }
+    }
+
+    /// Calls `take` with the whole string and its deadline.
+    #[inline]
+    pub fn read<R>(
+        &mut self,
+        mut take: impl FnMut(&[u8], Option<UnixMillis>) -> R,
+    ) -> Result<Option<R>, CommandError> {
+        let small = |entry: EntryRef<'_>| take(entry.value, entry.expires_at);
+        match self.cx.collections().find_collection(self.key, ValueType::String, small)? {
+            Found::Missing => Ok(None),
+            Found::Small(taken) => Ok(Some(taken)),
+            Found::Large(root) => {
+                let value = self.cx.collections().packed_by_root(root)?;
+                Ok(Some(take(&value.bytes, value.expires_at)))
+            }
+        }
+    }
+
+    /// A copy of the string.
+    pub fn value(&mut self) -> Result<Option<Value>, CommandError> {
+        self.read(|bytes, expires_at| Value {
+            bytes: bytes.to_vec(),
+            tag: ValueTag::PLAIN,
+            expires_at,
+        })
+    }
+
+    /// Calls `parse` with a string that should be a number. Also returns its deadline.
+    #[inline]
+    pub fn number<R>(
+        &mut self,
+        mut parse: impl FnMut(&[u8]) -> R,
+    ) -> Result<Option<(R, Option<UnixMillis>)>, CommandError> {
+        let take = |entry: EntryRef<'_>| (parse(entry.value), entry.expires_at);
+        Ok(match self.cx.collections().find_collection(self.key, ValueType::String, take)? {
+            Found::Missing => None,
+            Found::Small(found) => Some(found),
+            Found::Large(root) => {
+                // One more byte suffices to refuse a longer string.
+                let start =
+                    LongString::open(self.cx, root.id)?.read(self.cx, &(0..LONGEST_NUMBER + 1))?;
+                Some((parse(&start), root.expires_at))
+            }
+        })
+    }
+
+    /// Calls `take` with a part of the string. `part` returns the range for the length of the string.
+    #[inline]
+    pub fn part<R>(
+        &mut self,
+        part: impl Fn(usize) -> Range<usize>,
+        mut take: impl FnMut(&[u8]) -> R,
+    ) -> Result<Option<R>, CommandError> {
+        if let Some(taken) = self.part_of_record(&part, |bytes, _| Some(take(bytes)))? {
+            return Ok(Some(taken));
+        }
+        let small = |entry: EntryRef<'_>| take(&entry.value[part(entry.value.len())]);
+        match self.cx.collections().find_collection(self.key, ValueType::String, small)? {
+            Found::Missing => Ok(None),
+            Found::Small(taken) => Ok(Some(taken)),
+            Found::Large(root) => {
+                let string = LongString::open(self.cx, root.id)?;
+                Ok(Some(take(&string.read(self.cx, &part(string.length))?)))
+            }
+        }
+    }
+
+    /// As [`part`](StringAt::part), only for a string in one record, of which the store may not read the rest.
+    /// `take` also gets the length of the string. Only a result counts as a hit.
+    #[inline]
+    fn part_of_record<R>(
+        &mut self,
+        part: &dyn Fn(usize) -> Range<usize>,
+        mut take: impl FnMut(&[u8], usize) -> Option<R>,
+    ) -> Result<Option<R>, CommandError> {
+        let plain = |EntryRef { tag, value, .. }: EntryRef<'_>, length| {
+            (tag == ValueTag::PLAIN).then(|| {
+                take(if value.len() == length { &value[part(length)] } else { value }, length)
+            })?
+        };
+        let taken = self.cx.look_up_part(self.key, ValuePart::Range(part), plain)?;
+        Ok(taken.and_then(|taken| self.cx.counted(self.key, Some(taken))))
+    }
+
+    /// Calls `take` with each of `parts`, up to the end of the string, and with its number.
+    pub fn parts<R>(
+        &mut self,
+        parts: &[Range<usize>],
+        mut take: impl FnMut(usize, &[u8]) -> R,
+    ) -> Result<Vec<R>, CommandError> {
+        if let [only] = parts {
+            let clipped = |length| only.start.min(length)..only.end.min(length);
+            let taken = self.part(clipped, |bytes| take(0, bytes))?;
+            return Ok(vec![taken.unwrap_or_else(|| take(0, &[]))]);
+        }
+        let mut read = |string: &[u8]| {
+            let clipped = |part: &Range<usize>| {
+                &string[part.start.min(string.len())..part.end.min(string.len())]
+            };
+            let taken = parts.iter().enumerate().map(|(number, part)| take(number, clipped(part)));
+            taken.collect::<Vec<R>>()
+        };
+        match self
+            .cx
+            .collections()
+            .find_collection(self.key, ValueType::String, |entry| read(entry.value))?
+        {
+            Found::Missing => Ok(read(&[])),
+            Found::Small(taken) => Ok(taken),
+            Found::Large(root) => {
+                let string = LongString::open(self.cx, root.id)?;
+                let mut taken = Vec::with_capacity(parts.len());
+                for (number, part) in parts.iter().enumerate() {
+                    taken.push(take(number, &string.read(self.cx, part)?));
+                }
+                Ok(taken)
+            }
+        }
+    }
+
+    /// Number of set bits in `span`.
+    pub fn count_bits(&mut self, span: Span) -> Result<u64, CommandError> {
+        let short = |length| {
+            Some(bits::bytes_with(&span.counted_bits(length))).filter(|it| it.len() <= SHORT_RANGE)
+        };
+        let count = |bytes: &[u8], length| {
+            Some(bits::count_in(bytes, short(length)?.start, &span.counted_bits(length)))
+        };
+        if span != Span::ALL
+            && let Some(count) =
+                self.part_of_record(&|length| short(length).unwrap_or_default(), count)?
+        {
+            return Ok(count);
+        }
+        self.cx.work().expect_value(self.key)?;
+        let count = |entry: EntryRef<'_>| bits::count(entry.value, span);
+        let string =
+            match self.cx.collections().find_collection(self.key, ValueType::String, count)? {
+                Found::Missing => return Ok(0),
+                Found::Small(count) => return Ok(count),
+                Found::Large(root) => LongString::open(self.cx, root.id)?,
+            };
+        let (counted, mut count) = (span.counted_bits(string.length), 0);
+        string.search(self.cx, &bits::bytes_with(&counted), |part, at| {
+            count += bits::count_in(part, at, &counted);
+            None::<()>
+        })?;
+        Ok(count)
+    }
+
+    /// Position of the first bit in `span` that equals `sought`.
+    pub fn find_bit(&mut self, sought: Bit, span: Span) -> Result<Option<u64>, CommandError> {
+        let search = |length| Search::new(length, sought, span);
+        let near = |length| {
+            let Range { start, end } = search(length).bytes();
+            start..end.min(start + SHORT_RANGE)
+        };
+        let find = |bytes: &[u8], length| search(length).find_in(bytes, near(length).start);
+        if let Some(position) = self.part_of_record(&near, find)? {
+            return Ok(Some(position));
+        }
+        self.cx.work().expect_value(self.key)?;
+        let find = |entry: EntryRef<'_>| bits::position(Some(entry.value), sought, span);
+        let string =
+            match self.cx.collections().find_collection(self.key, ValueType::String, find)? {
+                Found::Missing => return Ok(bits::position(None, sought, span)),
+                Found::Small(position) => return Ok(position),
+                Found::Large(root) => LongString::open(self.cx, root.id)?,
+            };
+        let mut search = Search::new(string.length, sought, span);
+        let bytes = search.bytes();
+        let found = string.search(self.cx, &bytes, |part, at| search.find_in(part, at))?;
+        Ok(found.or_else(|| search.behind_parts()))
+    }
+
+    /// Replaces the value of the key, which may have any type, and publishes `event`. A deadline that has
+    /// passed removes the key.
+    ///
+    /// # Errors
+    /// If the key or the value is too long; nothing is written then. A command that writes several keys
+    /// must [check](super::batch_limits::BatchLimits::check_all) all of them first.
+    #[inline]
+    pub fn set(
+        &mut self,
+        value: &[u8],
+        expires_at: Option<UnixMillis>,
+        event: &'static str,
+    ) -> CommandResult {
+        let effect = Effect::Set { value, tag: ValueTag::PLAIN, expires_at };
+        self.cx.write(self.key, effect, &[(KeyEvents::STRING, event)])
+    }
+
+    /// As [`set`](StringAt::set), with a new deadline. Publishes `set` and `expire`, or only `del` if the
+    /// deadline has passed.
+    pub fn set_until(&mut self, value: &[u8], deadline: UnixMillis) -> CommandResult {
+        self.set_with_deadline(value, Some(deadline), SET.1)
+    }
+
+    /// As [`set_until`](StringAt::set_until), with another first event. Without a deadline, the second one is
+    /// `persist`.
+    pub fn set_with_deadline(
+        &mut self,
+        value: &[u8],
+        expires_at: Option<UnixMillis>,
+        event: &'static str,
+    ) -> CommandResult {
+        let effect = Effect::Set { value, tag: ValueTag::PLAIN, expires_at };
+        let second = if expires_at.is_some() { EXPIRE } else { PERSIST };
+        self.cx.write(self.key, effect, &[(KeyEvents::STRING, event), second])
+    }
+
+    /// As [`set`](StringAt::set), for a string that may be too long for one batch. Removes any deadline,
+    /// and publishes `set`.
+    pub fn replace(&mut self, bytes: Vec<u8>) -> CommandResult {
+        let value = Value { bytes, tag: ValueTag::PLAIN, expires_at: None };
+        self.cx.collections().put_whole(self.key, &value, SET)
+    }
+
+    /// Calls `change`, which may read and overwrite any bytes; a missing string is empty. The closure
+    /// returns `(result, event)`; if the event is `None`, nothing is written. The deadline of the key
+    /// remains. After any error, nothing was written.
+    pub fn change<R>(
+        &mut self,
+        change: impl FnOnce(
+            &mut StringBytes<'_, '_, '_>,
+        ) -> Result<(R, Option<&'static str>), CommandError>,
+    ) -> Result<R, CommandError> {
+        let string = OpenString::find(self.cx, self.key)?;
+        let mut bytes = StringBytes { cx: self.cx, string };
+        let (result, event) = change(&mut bytes)?;
+        if let Some(event) = event {
+            bytes.string.save(bytes.cx, self.key, event)?;
+        }
+        Ok(result)
+    }
+
+    /// Calls `look`, which reads some bytes, and then chooses further ones.
+    pub fn inspect<R>(
+        &mut self,
+        look: impl FnOnce(&mut StringBytes<'_, '_, '_>) -> Result<R, CommandError>,
+    ) -> Result<R, CommandError> {
+        self.change(|string| Ok((look(string)?, None)))
+    }
+
+    /// Replies with the string. Writes no reply if there is none.
+    ///
+    /// # Errors
+    /// If the store cannot be read. A value of another type is no error.
+    #[inline]
+    pub fn show(&mut self, reply: &mut Reply<'_>) -> Result<Shown, CommandError> {
+        let start = reply.buffer().len();
+        let found = self.cx.read(self.key, |entry| {
+            reply.buffer().truncate(start);
+            match entry.tag {
+                ValueTag::PLAIN if entry.value.len() >= LARGE => Record::Long(entry.value.len()),
+                ValueTag::PLAIN => {
+                    reply.bulk(entry.value);
+                    Record::Shown(Shown::String { expires_at: entry.expires_at })
+                }
+                tag if tag == ValueType::String.root_tag() => {
+                    Record::Chunks(CollectionId::of_root(entry.value), entry.expires_at)
+                }
+                _ => Record::Shown(Shown::OtherType),
+            }
+        })?;
+        match found {
+            None => Ok(Shown::Missing),
+            Some(Record::Shown(shown)) => Ok(shown),
+            Some(Record::Long(length)) => {
+                self.cx.work().expect_bytes(length)?;
+                self.show_long(reply)
+            }
+            Some(Record::Chunks(id, expires_at)) => match self.cx.lock_collection(self.key)? {
+                FoundRoot::Current => {
+                    self.show_chunks(id, reply).map(|()| Shown::String { expires_at })
+                }
+                FoundRoot::Outdated => self.show_long(reply),
+            },
+        }
+    }
+
+    /// As [`show`](StringAt::show), for a long string, which may have changed since it was found.
+    #[cold]
+    fn show_long(&mut self, reply: &mut Reply<'_>) -> Result<Shown, CommandError> {
+        let start = reply.buffer().len();
+        let found = self.cx.look_up(self.key, |entry| {
+            reply.buffer().truncate(start);
+            if entry.tag != ValueTag::PLAIN {
+                return Err(Value::of(entry));
+            }
+            reply.bulk(entry.value);
+            Ok(Shown::String { expires_at: entry.expires_at })
+        })?;
+        let value = match found {
+            None => None,
+            Some(Ok(shown)) => return Ok(shown),
+            Some(Err(root)) if root.tag == ValueType::String.root_tag() => {
+                self.cx.collections().lock_root(self.key, root)?
+            }
+            Some(Err(value)) => Some(value),
+        };
+        match value {
+            None => Ok(Shown::Missing),
+            Some(value) if value.tag == ValueTag::PLAIN => {
+                reply.bulk(&value.bytes);
+                Ok(Shown::String { expires_at: value.expires_at })
+            }
+            Some(root) if root.tag == ValueType::String.root_tag() => {
+                self.show_chunks(CollectionId::of_root(&root.bytes), reply)?;
+                Ok(Shown::String { expires_at: root.expires_at })
+            }
+            Some(_) => Ok(Shown::OtherType),
+        }
+    }
+
+    /// Copies the chunks of a locked string into the reply.
+    #[inline(never)]
+    fn show_chunks(&mut self, id: Option<CollectionId>, reply: &mut Reply<'_>) -> CommandResult {
+        let string = LongString::open(self.cx, id.ok_or(MALFORMED)?)?;
+        self.cx.work().expect_bytes(string.length)?;
+        reply.bulk_with(string.length, |into| string.copy(self.cx, &(0..string.length), into))
+    }
+}
+
+/// The bytes of a string that a command [changes](StringAt::change).
+pub struct StringBytes<'h, 'c, 's> {
+    cx: &'h mut Context<'c, 's>,
+    string: OpenString,
+}
+
+impl StringBytes<'_, '_, '_> {
+    /// Whether the key existed before the change.
+    pub fn exists(&self) -> bool {
+        self.string.exists()
+    }
+
+    /// Replaces the string by one that differs by a few inserted or removed bytes.
+    pub fn shift_to(&mut self, bytes: Vec<u8>) {
+        self.string.shift_to(bytes);
+    }
+
+    pub fn len(&self) -> usize {
+        self.string.length()
+    }
+
+    /// The bytes in this range, up to the end of the string.
+    pub fn read(&mut self, bytes: Range<usize>) -> Result<Vec<u8>, CommandError> {
+        self.cx.work().expect_bytes(bytes.len())?;
+        self.cx.reserve(bytes.len())?;
+        self.string.load(self.cx, &bytes)?;
+        Ok(self.string.read(bytes))
+    }
+
+    /// Writes `bytes` from byte `at` on. If the string ends before `at`, zeros fill the gap.
+    pub fn write(&mut self, at: usize, bytes: &[u8]) -> CommandResult {
+        self.string.load(self.cx, &(at..at + bytes.len()))?;
+        self.string.write(at, bytes);
+        self.cx.charge_write(self.string.changed_bytes())
+    }
+}

@@ -1,0 +1,249 @@
+//! The handle of all [module types](aryavarth_types::module) but [JSON](super::document).
+//!
+//! ```text
+//!  let (state, mut value) = cx.value::<T>(key)?;     `None` if the key does not exist
+//!  value.read(…)?;  value.write(…)?;                 the body, if the type has one
+//!  value.save(&state, "event")?;                     until then, nothing is written
+//! ```
+
+use std::convert::Infallible;
+use std::marker::PhantomData;
+
+use aryavarth::UnixMillis;
+use aryavarth_resp::Command;
+use aryavarth_settings::KeyEvents;
+use aryavarth_topology::Slot;
+use aryavarth_types::elements::{CollectionId, Part, position_suffix};
+use aryavarth_types::module::{
+    Body, CHUNK, CHUNKS, Chunk, DataType, Header, LONGEST_INLINE, MAX_BODY, OpenBody, PATCH_OFFSET,
+    Patch,
+};
+use aryavarth_types::types::{ModuleType, ValueType, is_root};
+
+use super::batch_limits::TOO_MUCH;
+use super::changes::Change;
+use super::collections::MALFORMED;
+use super::context::Value;
+use super::copies::copy;
+use super::elements::Elements;
+use super::open_string::stage_chunks;
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+use crate::random::random;
+
+/// Number of reads and writes of a body after which a command runs on another thread.
+const ACCESSES_ON_WORKER: u32 = 100_000;
+/// Maximum reads and writes of a body in one command. A client chooses the state and the arguments,
+/// and so the number of accesses.
+const MAX_ACCESSES: u32 = 100_000_000;
+
+const TOO_MANY_ACCESSES: CommandError = CommandError::limit(
+    "ERR the command reads too many places of the value: send fewer arguments at once",
+);
+const BAD_LENGTH: CommandError =
+    CommandError::limit("ERR a value of this type can neither shrink nor exceed 511 MiB");
+const ABOVE_MAXMEMORY: CommandError =
+    CommandError::limit("OOM command not allowed when the value alone would exceed 'maxmemory'.");
+
+/// A key that has a value of the type `T`, or none.
+pub struct ValueAt<'h, 'c, 's, T> {
+    cx: &'h mut Context<'c, 's>,
+    key: &'h [u8],
+    expires_at: Option<UnixMillis>,
+    body: OpenBody,
+    /// `None` unless the store has the body in chunks.
+    id: Option<CollectionId>,
+    /// The length of the body in the store.
+    stored_length: usize,
+    accesses: u32,
+    state: PhantomData<T>,
+}
+
+impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
+    const TYPE: ValueType = ValueType::Module(ModuleType::of::<T>());
+
+    pub(super) fn open(
+        cx: &'h mut Context<'c, 's>,
+        key: &'h [u8],
+    ) -> Result<(Option<T>, Self), CommandError> {
+        let found = find(cx, key, Self::TYPE)?;
+        let (expires_at, body, id, stored_length, accesses, state) = Default::default();
+        let mut value = ValueAt { cx, key, expires_at, body, id, stored_length, accesses, state };
+        let Some(Value { bytes, tag, expires_at }) = found else { return Ok((None, value)) };
+        value.cx.work().expect_bytes(bytes.len())?;
+        // For the decoded copy.
+        value.cx.reserve(bytes.len())?;
+        let header = if is_root(tag) {
+            value.id = CollectionId::of_root(&bytes);
+            Header::of_root(&bytes).ok_or(MALFORMED)?
+        } else {
+            let (header, body) = Header::of_packed(&bytes).ok_or(MALFORMED)?;
+            value.body = OpenBody::of(body);
+            header
+        };
+        let state = T::decode_stored(header.state);
+        let state = state.filter(|it| it.body_length() == header.body_length);
+        let value = ValueAt { expires_at, stored_length: header.body_length, ..value };
+        Ok((Some(state.ok_or(MALFORMED)?), value))
+    }
+
+    /// A copy of `length` bytes of the body, which counts as memory of clients.
+    pub fn bytes(&mut self, at: usize, length: usize) -> Result<Vec<u8>, CommandError> {
+        self.cx.work().expect_bytes(length)?;
+        self.cx.reserve(length)?;
+        let mut bytes = vec![0; length];
+        self.read(at, &mut bytes).map(|()| bytes)
+    }
+
+    /// Whether the command comes from a primary or a file. Modules of Redis also pass on some commands
+    /// that have failed, and an error in the reply would end the load.
+    pub fn is_replayed(&self) -> bool {
+        self.cx.caller.sender.is_trusted()
+    }
+
+    /// Writes the state and the changes of the body, and publishes `event`. The key keeps its deadline.
+    /// Replicas and the change stream get the whole value. If this fails, nothing was written.
+    pub fn save(self, state: &T, event: &'static str) -> CommandResult {
+        self.store(state, event, Change::UNDESCRIBED)
+    }
+
+    /// As [`save`](ValueAt::save), but replicas and the change stream get these commands of the type.
+    /// They must have the same effect everywhere, and no error.
+    pub fn save_as(
+        self,
+        state: &T,
+        event: &'static str,
+        describe: impl FnOnce() -> Vec<Command>,
+    ) -> CommandResult {
+        // The dot marks the commands of module types. A replica without the module would ignore
+        // them, so the server must recognize them.
+        if !self.cx.spec.name.contains('.') {
+            return self.save(state, event);
+        }
+        let change = Change::partial(self.cx, self.key, |it| {
+            describe().into_iter().for_each(|command| it.add(command));
+        });
+        self.store(state, event, change)
+    }
+
+    fn store(self, state: &T, event: &'static str, change: Change) -> CommandResult {
+        let ValueAt { cx, key, expires_at, mut body, id, stored_length, .. } = self;
+        let (body_length, state) = (state.body_length(), &state.encode());
+        if !(stored_length..=MAX_BODY).contains(&body_length) {
+            return Err(BAD_LENGTH);
+        }
+        if body_length > stored_length && !cx.caller.sender.is_trusted() {
+            // The eviction would remove all other keys, and then this one.
+            let limit = cx.data().config.current().maxmemory.0;
+            if limit > 0 && body_length as u64 > limit {
+                return Err(ABOVE_MAXMEMORY);
+            }
+        }
+        let header = Header { module_type: ModuleType::of::<T>(), body_length, state };
+        let events = [(KeyEvents::MODULE, event)];
+        if id.is_some() || body_length > LONGEST_INLINE {
+            // `RESTORE` in a transaction may have left a long value in one record.
+            let may_stay_packed = id.is_none() && stored_length > LONGEST_INLINE;
+            let has_root = id.is_some();
+            let id = id.unwrap_or_else(|| CollectionId::new(Slot::of(key), random()));
+            let root = Value { bytes: header.root(id), tag: Self::TYPE.root_tag(), expires_at };
+            if has_room(cx, key, &root, body.changed(body_length))? {
+                cx.limits().check(key, root.bytes.len())?;
+                let chunks =
+                    body.changed(body_length).map(|(at, it)| (position_suffix(at as u64), it));
+                return change.write(cx, |cx| {
+                    stage_chunks(cx, (id, Part::Body), chunks);
+                    if has_root {
+                        cx.renew_root(key, root, events[0])
+                    } else {
+                        cx.put(key, &root, &events)
+                    }
+                });
+            }
+            if !may_stay_packed {
+                return Err(TOO_MUCH);
+            }
+        }
+        cx.limits().check(key, state.len() + body_length)?;
+        let Ok(bytes) =
+            header.pack(|all| body.read(0, all, |_| Ok::<_, Infallible>(Chunk::MISSING)));
+        let packed = Value { bytes, tag: Self::TYPE.tag(), expires_at };
+        change.write(cx, |cx| cx.put(key, &packed, &events))
+    }
+
+    fn count_access(&mut self, at: usize, length: usize) -> CommandResult {
+        self.accesses += 1;
+        match self.accesses {
+            _ if at.saturating_add(length) > MAX_BODY => Err(BAD_LENGTH),
+            ACCESSES_ON_WORKER => self.cx.work().expect_much(),
+            MAX_ACCESSES.. => Err(TOO_MANY_ACCESSES),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl<T: DataType> Body for ValueAt<'_, '_, '_, T> {
+    type Error = CommandError;
+
+    fn read(&mut self, at: usize, into: &mut [u8]) -> CommandResult {
+        self.count_access(at, into.len())?;
+        self.body.read(at, into, |start| load_chunk(self.cx, self.id, start))
+    }
+
+    fn write(&mut self, at: usize, bytes: &[u8]) -> CommandResult {
+        self.count_access(at, bytes.len())?;
+        self.body.write(at, bytes, |start| load_chunk(self.cx, self.id, start))
+    }
+}
+
+/// A copy of the record of `key`. If that is a root, its chunks are locked.
+pub(super) fn find(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    value_type: ValueType,
+) -> Result<Option<Value>, CommandError> {
+    let check = |tag, bytes: &[u8]| match ValueType::of(tag, bytes) == Some(value_type) {
+        true => Ok(()),
+        false => Err(CommandError::WRONG_TYPE),
+    };
+    let found = cx.with_memory(|cx, memory| {
+        cx.read(key, |entry| check(entry.tag, entry.value).and_then(|()| copy(entry, memory)))
+    })?;
+    match found.transpose()? {
+        Some(root) if is_root(root.tag) => {
+            cx.access.has_found_collection = true;
+            let latest = cx.collections().lock_root(key, root)?;
+            latest.map(|value| check(value.tag, &value.bytes).map(|()| value)).transpose()
+        }
+        found => Ok(found),
+    }
+}
+
+fn load_chunk(
+    cx: &mut Context<'_, '_>,
+    id: Option<CollectionId>,
+    start: usize,
+) -> Result<Chunk, CommandError> {
+    cx.work().count_element()?;
+    let Some(id) = id else { return Ok(Chunk::MISSING) };
+    let key = id.key(Part::Body, &position_suffix(start as u64));
+    let found = Elements::in_parts(cx, id, CHUNKS).read(&key, |chunk| chunk.try_into().ok())?;
+    let bytes = found.unwrap_or(Some([0; CHUNK])).ok_or(MALFORMED)?;
+    let key = id.key(Part::Body, &position_suffix((start + PATCH_OFFSET) as u64));
+    let patch = Elements::in_parts(cx, id, CHUNKS).read(&key, Patch::decode)?;
+    Ok(Chunk::stored(bytes, patch.unwrap_or(Some(Patch::EMPTY)).ok_or(MALFORMED)?))
+}
+
+/// Whether one batch can contain a root, its owner, and these chunks.
+fn has_room<'a>(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    root: &Value,
+    chunks: impl Iterator<Item = (usize, &'a [u8])>,
+) -> Result<bool, CommandError> {
+    let (chunks, bytes) =
+        chunks.fold((0, 0), |(count, bytes), (_, it)| (count + 1, bytes + it.len()));
+    let bytes = bytes + root.bytes.len() + 2 * key.len();
+    cx.work().expect_bytes(bytes)?;
+    cx.limits().has_room_for_elements(chunks + 2, bytes)
+}

@@ -1,0 +1,189 @@
+//! Commands that wait until a key is written: `BLPOP`, `BZPOPMIN`, `XREAD` and others.
+//!
+//! ```text
+//!  BLPOP a 0 ─ finds nothing ─▶ joins the line of `a`
+//!  RPUSH a x ─ has run ─▶ BLPOP runs again, on this thread ─ its reply ─▶ the worker of its client
+//! ```
+//!
+//! The queue stays locked from the push to the pop, so no command of another client comes between
+//! them, and both are in the log in this order. Clients are served in the order in which they began
+//! to wait, as in Redis.
+//!
+//! If the waiting time passes, the client leaves, or `CLIENT UNBLOCK` names it, its worker ends the
+//! wait.
+
+use std::time::Duration;
+
+use aryavarth_acl::spec::Spec;
+use aryavarth_acl::spec::flags::Categories;
+use aryavarth_base::clock;
+use aryavarth_resp::{OwnedRequest, Reply};
+use aryavarth_types::float::Float;
+use aryavarth_types::integer;
+pub use aryavarth_write_path::Awaited;
+
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+use crate::handles::awaited_keys::AwaitedKeys;
+use crate::handles::context::{Deferred, Mode};
+
+/// How long a command may wait; `None` for ever.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BlockTimeout(Option<Duration>);
+
+impl BlockTimeout {
+    /// Parses seconds with a fraction. 0 means for ever.
+    ///
+    /// # Errors
+    /// If it is not a number, negative, or out of range.
+    pub fn seconds(arg: &[u8]) -> Result<BlockTimeout, CommandError> {
+        // Most clients send whole seconds, which need no arithmetic of `long double`.
+        if let Some(seconds) = integer::parse_i64(arg).and_then(|it| u32::try_from(it).ok()) {
+            return BlockTimeout::of(i64::from(seconds) * 1000);
+        }
+        let number = Float::parse(arg);
+        let number =
+            number.map_err(|_| CommandError::text("ERR timeout is not a float or out of range"))?;
+        BlockTimeout::of(number.seconds_to_millis())
+    }
+
+    /// Parses milliseconds. 0 means for ever.
+    ///
+    /// # Errors
+    /// If it is not an integer, negative, or out of range.
+    pub fn millis(arg: &[u8]) -> Result<BlockTimeout, CommandError> {
+        let millis = integer::parse_i64(arg);
+        let wrong = CommandError::text("ERR timeout is not an integer or out of range");
+        BlockTimeout::of(millis.ok_or(wrong)?)
+    }
+
+    fn of(millis: i64) -> Result<BlockTimeout, CommandError> {
+        let millis =
+            u64::try_from(millis).map_err(|_| CommandError::text("ERR timeout is negative"))?;
+        if millis.saturating_add(clock::unix_millis()) > i64::MAX as u64 {
+            return Err(CommandError::text("ERR timeout is out of range"));
+        }
+        Ok(BlockTimeout((millis > 0).then(|| Duration::from_millis(millis))))
+    }
+
+    pub fn span(self) -> Option<Duration> {
+        self.0
+    }
+}
+
+/// What a command replies in a transaction instead of waiting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Nil {
+    Array,
+    Bulk,
+}
+
+/// What the command awaits, unless it reads from a consumer group.
+fn awaited_by(spec: &Spec) -> Awaited {
+    if spec.categories.contains(Categories::LIST) {
+        Awaited::List
+    } else if spec.categories.contains(Categories::SORTEDSET) {
+        Awaited::SortedSet
+    } else {
+        Awaited::Entries
+    }
+}
+
+impl Context<'_, '_> {
+    /// Ends the command without a result. It runs again when one of `keys` is written. If that does
+    /// not happen in time, the client gets a null array. A transaction or a script does not wait,
+    /// and gets `nil` at once.
+    pub fn wait_for_keys(
+        &mut self,
+        keys: &[&[u8]],
+        timeout: BlockTimeout,
+        nil: Nil,
+        reply: &mut Reply<'_>,
+    ) -> CommandResult {
+        match (self.mode, nil) {
+            (Mode::Single, _) => {}
+            (Mode::Transaction, Nil::Array) => reply.null_array(),
+            (Mode::Transaction, Nil::Bulk) => reply.null(),
+        }
+        let keys = keys.iter().map(|key| (*key).into()).collect();
+        let until = timeout.span().map(|span| clock::monotonic() + span);
+        let awaited = awaited_by(self.spec);
+        let awaited = AwaitedKeys { keys, until, runs_again: false, request: None, awaited };
+        self.call.deferred = Some(Deferred::Keys(Box::new(awaited)));
+        Ok(())
+    }
+
+    /// Makes the command run again only if one of its streams changes in a way that matters to a
+    /// consumer group. Call it after [`wait_for_keys`](Context::wait_for_keys).
+    pub fn await_group(&mut self, awaited: Awaited) {
+        if let Some(Deferred::Keys(keys)) = &mut self.call.deferred {
+            keys.awaited = awaited;
+        }
+    }
+
+    /// Replaces the request that runs again. Call it after
+    /// [`wait_for_keys`](Context::wait_for_keys) if the original request would now mean something
+    /// else, as `XREAD … $` does.
+    pub fn run_again_as(&mut self, request: OwnedRequest) {
+        if let Some(Deferred::Keys(awaited)) = &mut self.call.deferred {
+            awaited.request = Some(request);
+        }
+    }
+
+    /// Makes the command run again after `pause`, also if no key is written before. Call it after
+    /// [`wait_for_keys`](Context::wait_for_keys). `request` returns the request to run then, with
+    /// the timeout that is left.
+    pub fn run_again_after(
+        &mut self,
+        pause: Duration,
+        request: impl FnOnce(Duration) -> OwnedRequest,
+    ) {
+        let Some(Deferred::Keys(awaited)) = &mut self.call.deferred else { return };
+        let moment = clock::monotonic() + pause;
+        if awaited.until.is_some_and(|until| until <= moment) {
+            return;
+        }
+        awaited.request = awaited.until.map(|until| request(until - moment));
+        (awaited.until, awaited.runs_again) = (Some(moment), true);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeouts_are_those_of_redis() {
+        let seconds = |text: &str| match BlockTimeout::seconds(text.as_bytes()) {
+            Ok(timeout) => format!("{:?}", timeout.span().map(|span| span.as_millis())),
+            Err(error) => error.to_string(),
+        };
+        for (text, expected) in [
+            ("0", "None"),
+            ("-0.0001", "None"),
+            ("-0.001", "None"),
+            ("5e-324", "Some(1)"),
+            ("1e-4940", "Some(1)"),
+            ("0x1p-1074", "Some(1)"),
+            ("1e-18", "Some(1)"),
+            ("9223372036854774", "ERR timeout is out of range"),
+            ("0.05", "Some(50)"),
+            ("1.0001", "Some(1001)"),
+            ("0x10", "Some(16000)"),
+            ("1000000000000", "Some(1000000000000000)"),
+            ("-1", "ERR timeout is negative"),
+            ("-inf", "ERR timeout is negative"),
+            ("inf", "ERR timeout is out of range"),
+            ("1e400", "ERR timeout is out of range"),
+            ("nan", "ERR timeout is not a float or out of range"),
+            (" 1", "ERR timeout is not a float or out of range"),
+            ("", "ERR timeout is not a float or out of range"),
+        ] {
+            assert_eq!(seconds(text), expected, "{text}");
+        }
+        assert_eq!(BlockTimeout::millis(b"0").unwrap().span(), None);
+        assert_eq!(BlockTimeout::millis(b"7").unwrap().span(), Some(Duration::from_millis(7)));
+        assert!(BlockTimeout::millis(b"9223372036854775807").is_err());
+        assert!(BlockTimeout::millis(b"-1").is_err() && BlockTimeout::millis(b"1.5").is_err());
+    }
+}

@@ -1,0 +1,329 @@
+//! Writes keys: the part of [`Context`] that adds effects to the open batch, and notifies clients.
+//!
+//! ```text
+//!  put, remove ─▶ limits ─▶ open batch: the effect, its keyspace events, its description for replicas
+//! ```
+//!
+//! Each write brings its events, which a handle names or gets as an argument.
+
+use aryavarth::{Effect, KeyspaceNumber, UnixMillis};
+use aryavarth_acl::Opening;
+use aryavarth_settings::KeyEvents;
+use aryavarth_types::elements::{self, CollectionId, Part};
+use aryavarth_types::types::{self, ValueType};
+use aryavarth_write_path::{Change, Note, Staged, State};
+
+use super::awaited_keys::change_of;
+use super::changes;
+use super::context::Value;
+use super::copies::copy;
+use super::elements::Root;
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+use crate::eviction::Kept;
+
+/// A keyspace event, with its class.
+pub(super) type Event = (KeyEvents, &'static str);
+
+pub(super) const DEL: Event = (KeyEvents::GENERIC, "del");
+pub(super) const EXPIRE: Event = (KeyEvents::GENERIC, "expire");
+pub(super) const PERSIST: Event = (KeyEvents::GENERIC, "persist");
+const NEW: Event = (KeyEvents::NEW, "new");
+
+impl Context<'_, '_> {
+    /// Writes a value of any type, and publishes `events`. With a deadline that has passed, it
+    /// [removes](Context::remove) the key instead.
+    /// Writes nothing if the [check](super::batch_limits::BatchLimits::check) fails.
+    pub(super) fn put(&mut self, key: &[u8], value: &Value, events: &[Event]) -> CommandResult {
+        self.write(key, value.effect(), events)
+    }
+
+    /// Gives a key another deadline, or none. One that has passed removes the key. Returns whether the key
+    /// exists.
+    ///
+    /// # Errors
+    /// If the store cannot be read, or the batch has no room.
+    pub fn set_deadline(
+        &mut self,
+        key: &[u8],
+        deadline: Option<UnixMillis>,
+    ) -> Result<bool, CommandError> {
+        // Of a large collection, this is only the root.
+        let found = self.with_memory(|cx, memory| cx.look_up(key, |entry| copy(entry, memory)))?;
+        let Some(value) = found.transpose()? else { return Ok(false) };
+        let change = changes::Change::partial(self, key, |it| it.set_deadline(deadline));
+        let event = if deadline.is_some() { EXPIRE } else { PERSIST };
+        let (earlier, value) = (value.expires_at, Value { expires_at: deadline, ..value });
+        change.write(self, |cx| {
+            if deadline.is_some_and(|at| at <= cx.now()) {
+                return cx.put(key, &value, &[event]);
+            }
+            if types::is_root(value.tag) {
+                return cx.renew_root(key, value, event);
+            }
+            cx.replacing_by_copy(is_long(&value), |cx| {
+                // Most keys get only one deadline. After a second one, more are likely.
+                let value =
+                    if earlier.is_some() { cx.collections().detach(key, value)? } else { value };
+                cx.put(key, &value, &[event])
+            })
+        })?;
+        Ok(true)
+    }
+
+    /// Runs `work`, which replaces a value by a copy with another key or deadline. If the value
+    /// `is_large`, the copy may exceed the share of a full disk for updates. It adds next to nothing in
+    /// the end, so it may use more of the reserve.
+    pub(super) fn replacing_by_copy<R>(
+        &mut self,
+        is_large: bool,
+        work: impl FnOnce(&mut Self) -> R,
+    ) -> R {
+        let before = self.access.least_claim;
+        if is_large {
+            self.access.least_claim = before.max(aryavarth::Claim::Remainder);
+        }
+        let result = work(self);
+        self.access.least_claim = before;
+        result
+    }
+
+    /// Writes the root that `key` already has, with another deadline or state. Its owner remains valid.
+    pub(super) fn renew_root(&mut self, key: &[u8], root: Value, event: Event) -> CommandResult {
+        self.limits().check(key, root.bytes.len())?;
+        let (value, expires_at) = types::record(root.tag, root.bytes, root.expires_at);
+        if expires_at.is_some_and(|at| at <= self.now()) {
+            self.remove(key);
+        } else {
+            self.stage(key, Effect::Set { value: &value, tag: root.tag, expires_at }, &[event]);
+        }
+        Ok(())
+    }
+
+    /// Runs `work`, which makes several writes to one or more keys. If it fails, undoes all of them.
+    /// The batch cannot make room meanwhile: before long values, call
+    /// [`check_all`](super::batch_limits::BatchLimits::check_all).
+    pub fn write_together<R>(
+        &mut self,
+        work: impl FnOnce(&mut Self) -> Result<R, CommandError>,
+    ) -> Result<R, CommandError> {
+        self.access.may_make_room = false;
+        self.access.has_written = true;
+        let earlier = self.call.depends;
+        let savepoint = self.queue().savepoint();
+        // Earlier effects in the batch are not replaced, because that could not be undone.
+        let own = self.call.first_own.max(savepoint.operations);
+        let first_own = std::mem::replace(&mut self.call.first_own, own);
+        let written = work(self);
+        self.call.first_own = first_own;
+        if written.is_err() {
+            self.queue().roll_back(savepoint);
+            self.call.depends = earlier;
+            self.access.editor.forget();
+        }
+        self.queue().release(savepoint);
+        written
+    }
+
+    #[inline]
+    pub(super) fn write(
+        &mut self,
+        key: &[u8],
+        effect: Effect<'_>,
+        events: &[Event],
+    ) -> CommandResult {
+        if let Effect::Set { value, tag, expires_at } = effect
+            && let Some((value, end)) = types::expiring_hash(tag, value, expires_at)
+        {
+            // The record expires with the last field.
+            let effect = Effect::Set { value: &value, tag, expires_at: Some(end) };
+            return self.write_record(key, effect, events);
+        }
+        self.write_record(key, effect, events)
+    }
+
+    #[inline]
+    fn write_record(&mut self, key: &[u8], effect: Effect<'_>, events: &[Event]) -> CommandResult {
+        if let Effect::Set { value, expires_at, .. } = effect {
+            self.limits().check(key, value.len())?;
+            if expires_at.is_some_and(|at| at <= self.now()) {
+                self.remove(key);
+                return Ok(());
+            }
+        }
+        self.stage(key, effect, events);
+        if let Effect::Set { value, tag, .. } = effect
+            && let Some(id) = CollectionId::of_record(tag, value)
+        {
+            let keyspace = self.access.keyspace.number();
+            stage_owner(self.queue(), id, (keyspace, key));
+        }
+        Ok(())
+    }
+
+    /// Writes the root of a large collection again, because more than its id has changed. The caller
+    /// has [checked](crate::handles::selection::Selections::has_room_for_difference) that the batch has room.
+    pub(super) fn replace_root(
+        &mut self,
+        key: &[u8],
+        value_type: ValueType,
+        root: Root,
+        event: Event,
+    ) {
+        let Root { id, expires_at, end, compact, .. } = root;
+        let bytes = id.root_until(end, compact);
+        let tag = value_type.root_tag();
+        let (value, expires_at) = types::record(tag, bytes, expires_at);
+        self.stage(key, Effect::Set { value: &value, tag, expires_at }, &[event]);
+    }
+
+    /// Removes the key, and publishes `del` if it existed.
+    pub fn remove(&mut self, key: &[u8]) {
+        self.remove_noting(key, &[DEL]);
+    }
+
+    /// Removes the key, and publishes `events` if it existed.
+    pub(super) fn remove_noting(&mut self, key: &[u8], events: &[Event]) {
+        self.stage(key, Effect::Remove, events);
+    }
+
+    fn stage(&mut self, key: &[u8], effect: Effect<'_>, events: &[Event]) {
+        if let Err(error) = super::opening::open(self, key, Opening::Write) {
+            // `call` returns it.
+            self.access.refused_write = Some(error);
+            return;
+        }
+
+        debug_assert!(
+            // A shard may be split while a command runs on another thread. Its effects are refused then.
+            self.data().is_sharded()
+                || self.data().write_queues.queue_of(key) == self.call.queue_id,
+            "the key belongs to the queue of the command"
+        );
+        debug_assert!(!self.queue().locks().cover(key), "a command waits for locked keys");
+        self.work().stay_on_thread();
+        if self.data().eviction.uses.kept() == Kept::Counts && !self.access.has_looked_up {
+            // `SET` also uses the key that it replaces. For other policies, it is young anyway.
+            self.note_use(key);
+        }
+        let notes = self.is_noted().then(|| self.notes_of_record(key, effect, events));
+        self.access.may_make_room = false;
+        let is_described = changes::are_wanted(self);
+        if is_described {
+            changes::note_record(self, key, effect);
+        }
+        let change = if effect == Effect::Remove { Change::Any } else { change_of(self.spec) };
+        let (first, keyspace) = (self.call.first_own, self.access.keyspace.number());
+        let state = self.queue();
+        let staged = state.stage_together(first, keyspace, key, effect, change);
+        if staged == Staged::Added && is_described {
+            state.cover_last();
+        }
+        if let Some(mut notes) = notes {
+            if staged == Staged::Replaced {
+                // Each operation has one author.
+                notes.retain(|note| !matches!(note, Note::Author { .. }));
+            }
+            state.annotate(notes);
+        }
+        let batch = state.open_batch();
+        self.depend_on(batch);
+    }
+
+    /// Publishes a change of the large collection `id` at `key`, if only elements were written and not
+    /// the root.
+    pub(super) fn note_change(
+        &mut self,
+        key: &[u8],
+        id: CollectionId,
+        event: impl Into<Option<Event>>,
+    ) {
+        let mut notes = match self.is_noted() {
+            true => self.notes_of(key, event.into().as_slice()),
+            false => Vec::new(),
+        };
+        self.work().note_write();
+        let is_described = changes::are_wanted(self);
+        if is_described {
+            self.work().stay_on_thread();
+            changes::note_elements(self, key);
+        }
+        let (keyspace, change) = (self.access.keyspace.number(), change_of(self.spec));
+        let state = self.queue();
+        state.touched(keyspace, key, change);
+        if state.notes_changes() {
+            notes.push(Note::Changed { keyspace, key: key.into() });
+        }
+        if notes.is_empty() && !is_described {
+            return;
+        }
+        if state.gathered().0 == 0 {
+            // The command has changed nothing, such as `HSET` with the same value. But notes are sent
+            // with a batch.
+            stage_owner(state, id, (keyspace, key));
+        }
+        state.annotate(notes);
+        let batch = state.open_batch();
+        self.depend_on(batch);
+    }
+
+    /// Whether clients may be notified of the command's writes.
+    #[inline]
+    fn is_noted(&self) -> bool {
+        self.access.data.events() != KeyEvents::NONE || self.caller.author.is_some()
+    }
+
+    /// The notes for a write of the record of `key`. Adds `new` if it creates the key, and leaves out the
+    /// events if it removes a missing key.
+    #[cold]
+    fn notes_of_record(&mut self, key: &[u8], effect: Effect<'_>, events: &[Event]) -> Vec<Note> {
+        let is_removed = effect == Effect::Remove;
+        let is_absent = (is_removed || self.data().events().wants(KeyEvents::NEW))
+            && self.look_up_start(key, |_, _| ()).is_ok_and(|found| found.is_none());
+        match (is_absent, is_removed) {
+            (false, _) => self.notes_of(key, events),
+            (true, false) => self.notes_of(key, &[&[NEW], events].concat()),
+            // A value whose deadline has passed removes its key, which may not exist.
+            (true, true) => self.notes_of(key, &[]),
+        }
+    }
+
+    /// What clients are notified of once a write is committed.
+    #[cold]
+    fn notes_of(&self, key: &[u8], events: &[Event]) -> Vec<Note> {
+        let (mut notes, observed) = (Vec::new(), self.data().write_queues.observed());
+        for (class, event) in events {
+            observed.note_event(&mut notes, *class, event, self.access.database, key);
+        }
+        if let Some(&client) = self.caller.author {
+            self.data().host.note_own_write(client, key);
+            notes.push(Note::Author { client, key: key.into() });
+        }
+        notes
+    }
+
+    /// Publishes another event of the write that was staged last.
+    pub(super) fn note_event(&mut self, key: &[u8], (class, event): Event) {
+        if self.is_noted() {
+            let mut notes = Vec::new();
+            let (observed, database) = (self.data().write_queues.observed(), self.access.database);
+            observed.note_event(&mut notes, class, event, database, key);
+            self.queue().annotate(notes);
+        }
+    }
+}
+
+/// Whether a value is one record of several kilobytes.
+pub(super) fn is_long(value: &Value) -> bool {
+    value.bytes.len() >= elements::SHORTEST_DIVIDED
+}
+
+/// Writes the owner of a large collection, from which the server recognizes that the collection was
+/// deleted.
+pub(crate) fn stage_owner(
+    state: &mut State,
+    id: CollectionId,
+    (keyspace, key): (KeyspaceNumber, &[u8]),
+) {
+    state.stage_element(&id.key(Part::Owner, &[]), Some(&elements::owner(keyspace, key)));
+}

@@ -1,0 +1,68 @@
+//! Reads and removes single elements of a collection that still has its key.
+
+use std::ops::Range;
+
+use aryavarth::RangeEnd;
+use aryavarth_types::elements::CollectionId;
+use aryavarth_write_path::{ChangedRecords, State};
+
+use crate::Data;
+use crate::blocks::{Change, Committed, Copied, Editor, Stretch};
+use crate::bookkeeping::Bookkeeping;
+use crate::error::CommandError;
+
+/// The keys of up to `most` committed elements in a range, and whether further ones may follow.
+pub(super) fn keys_in(
+    data: &Data,
+    keys: &Range<Vec<u8>>,
+    most: usize,
+) -> Result<(Vec<Vec<u8>>, bool), CommandError> {
+    let mut stretch = Stretch::default();
+    let (has_more, _) = Committed::of(data.databases.elements()).read(None, |blocks| {
+        // Most ranges are empty, and a count allocates nothing.
+        let keys = (&keys.start[..], &keys.end[..]);
+        Ok(blocks.count(keys)? > 0 && blocks.scan(keys, RangeEnd::Start, most, &mut stretch)?)
+    })?;
+    Ok((stretch.iter().map(Copied::key).collect(), has_more))
+}
+
+/// Passes the value of an element to `take`. It may be called twice; the last result counts.
+pub(super) fn read<R>(
+    data: &Data,
+    changed: Option<ChangedRecords<'_>>,
+    key: &[u8],
+    take: impl Fn(&[u8]) -> R,
+) -> Result<Option<R>, CommandError> {
+    let mut taken = None;
+    let (exists, _) = Committed::of(data.databases.elements())
+        .read(changed, |it| it.get(key, &mut |value| taken = Some(take(value))))?;
+    Ok(taken.filter(|_| exists))
+}
+
+/// Proposes the removal of elements, and what `annotate` adds. `None` if all are removed already.
+pub(super) fn remove(
+    data: &Data,
+    mut state: impl std::ops::DerefMut<Target = State>,
+    (id, keys): (CollectionId, &[Vec<u8>]),
+    annotate: impl FnOnce(&mut State) -> Result<(), CommandError>,
+) -> Result<Option<Bookkeeping>, CommandError> {
+    if state.has_much_gathered() {
+        state.propose_gathered();
+    }
+    let (committed, mut edit, mut outcome) =
+        (Committed::of(data.databases.elements()), Editor::default(), Ok(false));
+    let batch = Bookkeeping::stage(data, state, |state| {
+        let savepoint = state.savepoint();
+        let staged = keys
+            .iter()
+            .try_for_each(|key| committed.stage(state, (id, key), Change::Remove, &mut edit));
+        outcome = staged
+            .map_err(CommandError::from)
+            .and_then(|()| annotate(state))
+            .map(|()| state.gathered().0 > savepoint.operations);
+        if !matches!(outcome, Ok(true)) {
+            state.roll_back(savepoint);
+        }
+    });
+    Ok(outcome?.then_some(batch))
+}

@@ -1,0 +1,133 @@
+//! Removes the expired fields of large hashes from the store.
+//!
+//! ```text
+//!  Deadlines   12:00 f │ 12:05 b │ 12:07 d       removes the fields f and b
+//!                                └ now
+//! ```
+//!
+//! A small hash loses its expired fields with its next change. A large one may have millions of them,
+//! and a change writes only a few fields. The event `hexpired` of a large hash is published here, once
+//! for each batch, and that of a small one by `notify::deadlines`.
+
+use aryavarth_resp::{Command, cmd};
+use aryavarth_settings::KeyEvents;
+use aryavarth_types::elements::{
+    CollectionId, ElementRef, Part, name, name_suffix, read_owner, split_deadline, suffix,
+};
+use aryavarth_write_path::{ChangedRecords, Commands, Note, State};
+
+use super::elements;
+use crate::Data;
+use crate::bookkeeping::Bookkeeping;
+use crate::changes::records;
+use crate::error::CommandError;
+use crate::sweep::{batch_limit, lock};
+
+/// Maximum number of fields that one batch removes. They are checked while the queue is locked.
+const AT_ONCE: usize = 128;
+
+pub(super) struct Removal {
+    pub batch: Bookkeeping,
+    pub fields: usize,
+    /// Whether the hash may have further expired fields.
+    pub has_more: bool,
+}
+
+/// Removes some expired fields of a collection, if there are any.
+pub(super) fn remove_some(data: &Data, id: CollectionId) -> Result<Option<Removal>, CommandError> {
+    // A field has several elements.
+    let limit = batch_limit(data, id).div_ceil(2).min(AT_ONCE);
+    let next = data.store.now().0.saturating_add(1).to_be_bytes();
+    let range = id.key(Part::Deadlines, &[])..id.key(Part::Deadlines, &next);
+    let (expired, has_more) = elements::keys_in(data, &range, limit)?;
+    if expired.is_empty() {
+        return Ok(None);
+    }
+    // Loads the fields into memory, so that nothing waits for the disk while the queue is locked.
+    for key in &expired {
+        elements_of_field(data, None, id, key)?;
+    }
+    let notes = notes(data, id)?;
+    let Some(mut state) = lock(data, id) else { return Ok(None) };
+    let (mut removed, term) = (Vec::new(), state.term());
+    for key in &expired {
+        removed.extend(elements_of_field(data, state.changed_records(id), id, key)?);
+    }
+    // Another leader may have changed the hash while it was read.
+    if removed.is_empty() || !data.leads(&mut state) || state.term() != term {
+        return Ok(None);
+    }
+    let batch = elements::remove(data, state, (id, &removed), |state| {
+        // Some removed elements may only be earlier deadlines of fields that still exist.
+        if removed.iter().any(|key| ElementRef { key, value: &[] }.is_in(Part::Expiring)) {
+            state.annotate(notes);
+        }
+        if data.write_queues.observed().wants_descriptions() {
+            describe(data, state, id, &removed)
+        } else {
+            Ok(())
+        }
+    })?;
+    Ok(batch.map(|batch| Removal { batch, fields: expired.len(), has_more }))
+}
+
+/// Describes the removal of these elements as `HDEL`, if a key still has the collection.
+fn describe(
+    data: &Data,
+    state: &mut State,
+    id: CollectionId,
+    removed: &[Vec<u8>],
+) -> Result<(), CommandError> {
+    let (databases, now, owner) = (&data.databases, data.store.now(), id.key(Part::Owner, &[]));
+    let owner = records::newest(state, (databases.elements(), &owner), now, |_, it| it.to_vec())?;
+    let Some((keyspace, key)) = owner.as_deref().and_then(read_owner) else { return Ok(()) };
+    let Some(database) = databases.of_keyspace(keyspace) else { return Ok(()) };
+    let place = (databases.keyspace(database), key);
+    let root = records::newest(state, place, now, |_, root| CollectionId::of_root(root))?;
+    let fields = removed.iter().filter(|key| ElementRef { key, value: &[] }.is_in(Part::Expiring));
+    let mut names = fields.map(|key| name(suffix(key))).peekable();
+    if root.flatten() == Some(id) && names.peek().is_some() {
+        let removal = names.fold(cmd("HDEL").arg(key), Command::arg);
+        state.describe(keyspace, Some(Commands::of(&removal)));
+    }
+    Ok(())
+}
+
+/// The notifications for the key of a hash that loses expired fields. Empty if the whole hash has expired:
+/// its key has other events.
+fn notes(data: &Data, id: CollectionId) -> Result<Vec<Note>, CommandError> {
+    let mut notes = Vec::new();
+    let observed = data.write_queues.observed();
+    if !data.events().wants(KeyEvents::HASH) && !observed.wants_all() {
+        return Ok(notes);
+    }
+    let (databases, owner) = (&data.databases, id.key(Part::Owner, &[]));
+    let owner = databases.elements().reader().read(&owner, |entry| entry.value.to_vec())?;
+    let Some((keyspace, key)) = owner.as_deref().and_then(read_owner) else { return Ok(notes) };
+    let Some(database) = databases.of_keyspace(keyspace) else { return Ok(notes) };
+    let reader = databases.keyspace(database).reader();
+    let root = reader.read(key, |entry| CollectionId::of_root(entry.value))?;
+    if root.flatten() == Some(id) {
+        if observed.wants_all() {
+            // Clients that track the key learn of it, and `describe` covers the change.
+            notes.extend([Note::Changed { keyspace, key: key.into() }, Note::CoveredElements]);
+        }
+        observed.note_event(&mut notes, KeyEvents::HASH, "hexpired", database, key);
+    }
+    Ok(notes)
+}
+
+/// The keys of the elements that a field has left behind. `expired` is the one in [`Part::Deadlines`].
+/// Empty if the field has changed since that was read.
+fn elements_of_field(
+    data: &Data,
+    changed: Option<ChangedRecords<'_>>,
+    id: CollectionId,
+    expired: &[u8],
+) -> Result<Vec<Vec<u8>>, CommandError> {
+    let Some((deadline, name)) = split_deadline(suffix(expired)) else { return Ok(Vec::new()) };
+    let field = id.key(Part::Expiring, &name_suffix(name));
+    let current = elements::read(data, changed, &field, |it| split_deadline(it).map(|(at, _)| at))?;
+    let own = elements::read(data, changed, expired, |_| expired.to_vec())?;
+    Ok(own.into_iter().chain((current.flatten() == Some(deadline)).then_some(field)).collect())
+}

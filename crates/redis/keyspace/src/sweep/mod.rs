@@ -1,0 +1,432 @@
+//! Removes the elements of deleted large collections: a garbage collector for elements.
+//!
+//! ```text
+//!  DEL key ─▶ removes the root: one record
+//!  sweep   ─▶ finds collections whose key has no root, or another one ─▶ removes their elements
+//! ```
+//!
+//! So deleting, replacing or expiring a collection takes the same time for any number of elements. A
+//! sweep may stop at any moment: the next one continues.
+//!
+//! A live collection costs one search and the read of its root, without a lock. The next sweep begins
+//! early if the records have grown by half. So the garbage is bounded at any rate of deletions that
+//! the removals can match, and each new record pays for a few visits.
+//!
+//! In a cluster, the leader of a shard removes the elements of its collections. The removals are in
+//! the log of the shard, so all replicas remain the same.
+//!
+//! A sweep also removes the expired fields of the large hashes that it finds, and
+//! the pending entries of removed groups of large streams.
+
+pub(crate) mod deleted;
+mod elements;
+pub(crate) mod expired_fields;
+pub(crate) mod removed_groups;
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::{Arc, Weak};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use aryavarth::{Claim, Entry, Fullness};
+use aryavarth_base::clock;
+use aryavarth_types::elements::{CollectionId, Part};
+use aryavarth_types::types::ValueType;
+use aryavarth_write_path::{QueueId, State};
+use parking_lot::MutexGuard;
+
+use self::deleted::{COLLECTIONS_AT_ONCE, Root};
+use crate::Data;
+use crate::bookkeeping::Bookkeeping;
+use crate::error::CommandError;
+
+/// Minimum time between two sweeps.
+const PAUSE: Duration = Duration::from_secs(1);
+/// The time between two sweeps is at least this multiple of the time for which a sweep works.
+const PAUSE_FACTOR: u32 = 50;
+/// The multiple for a full disk, where writes are refused until deleted collections have been swept.
+const PAUSE_FACTOR_ON_FULL_DISK: u32 = 4;
+/// Maximum time between two sweeps if the first one has removed something. Otherwise clients could
+/// delete elements faster than sweeps remove them.
+const MAX_PAUSE: Duration = Duration::from_secs(60);
+/// Maximum number of elements that one batch removes.
+pub const AT_ONCE: usize = 512;
+/// Bytes that the removal of an element writes at most, unless its name is longer than that.
+const REMOVAL_BYTES: usize = 1 << 10;
+
+/// Starts the thread. It ends with the server.
+///
+/// # Errors
+/// If the operating system refuses a thread.
+pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
+    let data = Arc::downgrade(data);
+    std::thread::Builder::new().name("aryavarth-elements".to_owned()).spawn(move || {
+        let (mut due, mut version, mut kept) = (Duration::ZERO, None, 0);
+        let mut due_on_full_disk = Duration::ZERO;
+        while let Some(data) =
+            Weak::upgrade(&data).filter(|data| !data.shutdown.is_requested_within(PAUSE))
+        {
+            // Writes are refused until the elements of deleted collections have left a full index,
+            // or files that fill the memory.
+            let is_full = data.is_index_full() || data.limit.files_fill_memory();
+            let is_refusing = data.exceeds_limit() && is_full;
+            let is_urgent = is_refusing && version != Some(data.last_version());
+            let records = data.databases.elements().len();
+            let is_disk_full = data.store.fullness() >= Fullness::Tight;
+            let next = if is_disk_full { due_on_full_disk.min(due) } else { due };
+            if clock::monotonic() < next && !is_urgent && records <= kept + kept / 2 {
+                continue;
+            }
+            version = Some(data.last_version());
+            let (began, mut waited, mut batches) = (clock::monotonic(), Duration::ZERO, 0);
+            let mut sweep = Sweep::begin(&data);
+            while let Some(batch) = sweep.remove_next(&data) {
+                let proposed = clock::monotonic();
+                let queue = data.write_queues.of(batch.batch.queue_id);
+                sweep.note(batch.commit(&data));
+                drop(queue.lock_when(|it| !it.awaits_compaction() || data.shutdown.is_closing()));
+                waited += clock::monotonic().saturating_sub(proposed);
+                batches += 1;
+            }
+            // Records that were added meanwhile count as growth: the sweep may have missed them.
+            kept = records.saturating_sub(sweep.removed);
+            sweep.end();
+            let now = clock::monotonic();
+            let worked = now.saturating_sub(began + waited);
+            due = now + pause_after(worked, batches);
+            due_on_full_disk = now + worked * PAUSE_FACTOR_ON_FULL_DISK;
+        }
+    })
+}
+
+/// The time until the next sweep. The last one has removed elements in this number of batches, and
+/// `worked` does not include the time for which it waited for them.
+fn pause_after(worked: Duration, batches: u64) -> Duration {
+    let pause = (worked * PAUSE_FACTOR).max(PAUSE);
+    if batches > 0 { pause.min(MAX_PAUSE) } else { pause }
+}
+
+/// Runs the sweeps as a task of a simulated machine.
+#[cfg(feature = "simulated-cluster")]
+pub async fn run_simulated(data: Weak<Data>) {
+    loop {
+        tokio::time::sleep(PAUSE).await;
+        let Some(data) = data.upgrade() else { return };
+        let mut sweep = Sweep::begin(&data);
+        while let Some(Bookkeeping { batch, .. }) = sweep.remove_next(&data) {
+            let outcomes = data.write_queues.of(batch.queue_id).outcomes();
+            outcomes.wait_for(batch.number).await;
+            let failure = outcomes.failure(batch.number);
+            sweep.note(failure.map_or(Ok(()), |error| Err(error.into())));
+        }
+    }
+}
+
+/// A pass over all large collections.
+struct Sweep {
+    /// The key from which the sweep continues. `None` after the last collection.
+    from: Option<Bound<Vec<u8>>>,
+    /// The last visited collection, if it is a hash. The next search shows whether it has deadlines.
+    hash: Option<CollectionId>,
+    /// Collections without a root, until their queue has enough for a batch.
+    rootless: BTreeMap<QueueId, Vec<CollectionId>>,
+    /// Those that are removed next.
+    due: Vec<CollectionId>,
+    unfinished: Option<Unfinished>,
+    /// Number of expired fields that may be removed before the sweep waits for a batch.
+    unawaited_fields: usize,
+    /// Number of removed records of deleted collections.
+    removed: u64,
+    /// The first failure, because of which some elements remain.
+    failure: Option<CommandError>,
+}
+
+/// A collection that may need another batch.
+#[derive(Clone, Copy)]
+enum Unfinished {
+    Deleted(CollectionId),
+    Hash(CollectionId),
+    Stream(CollectionId),
+}
+
+impl Sweep {
+    fn begin(data: &Data) -> Sweep {
+        clear_summaries_of_followed_shards(data);
+        Sweep {
+            from: Some(Bound::Unbounded),
+            hash: None,
+            rootless: BTreeMap::new(),
+            due: Vec::new(),
+            unfinished: None,
+            unawaited_fields: 0,
+            removed: 0,
+            failure: None,
+        }
+    }
+
+    /// Removes some elements that no command sees. The caller must wait until the batch has
+    /// completed. `None` at the end of the sweep.
+    fn remove_next(&mut self, data: &Data) -> Option<Bookkeeping> {
+        while !data.shutdown.is_requested() {
+            let outcome = match self.unfinished {
+                Some(Unfinished::Hash(id)) => self.remove_fields(data, id),
+                Some(Unfinished::Stream(id)) => removed_groups::remove_some(data, id),
+                Some(Unfinished::Deleted(id)) => {
+                    self.due.push(id);
+                    Ok(self.remove_due(data))
+                }
+                None if !self.due.is_empty() => Ok(self.remove_due(data)),
+                None => {
+                    if let Some(from) = self.from.take() {
+                        let visited = self.visit(data, from);
+                        self.note(visited);
+                    } else {
+                        self.due = self.rootless.pop_first()?.1;
+                    }
+                    continue;
+                }
+            };
+            match outcome {
+                Ok(Some(batch)) => return Some(batch),
+                Ok(None) => self.unfinished = None,
+                Err(error) => self.note(Err(error)),
+            }
+        }
+        None
+    }
+
+    /// Waits only after many fields, so that the removals of small hashes share their commits. If one
+    /// of them fails, the next sweep repeats it.
+    fn remove_fields(
+        &mut self,
+        data: &Data,
+        id: CollectionId,
+    ) -> Result<Option<Bookkeeping>, CommandError> {
+        let Some(removal) = expired_fields::remove_some(data, id)? else { return Ok(None) };
+        if !removal.has_more
+            && let Some(left) = self.unawaited_fields.checked_sub(removal.fields)
+        {
+            self.unawaited_fields = left;
+            return Ok(None);
+        }
+        self.unawaited_fields = batch_limit(data, id) / 2;
+        Ok(Some(removal.batch))
+    }
+
+    fn remove_due(&mut self, data: &Data) -> Option<Bookkeeping> {
+        let removal = deleted::remove_some(data, &mut self.due);
+        self.note(removal.failure.map_or(Ok(()), Err));
+        self.unfinished = removal.unfinished.map(Unfinished::Deleted);
+        self.removed += removal.records as u64;
+        removal.batch
+    }
+
+    /// Finds the next collection, and notes the work that it may need.
+    fn visit(&mut self, data: &Data, from: Bound<Vec<u8>>) -> Result<(), CommandError> {
+        let first = data.databases.elements().first_in((from, Bound::Unbounded))?;
+        let Some(Entry { key, value, .. }) = first else { return Ok(()) };
+        let Some(id) = CollectionId::of_element(&key).filter(|id| key < id.end_of_all()) else {
+            self.from = Some(Bound::Excluded(key));
+            return Ok(());
+        };
+        self.from = Some(Bound::Included(id.end_of_all()));
+        if self.hash.take() == Some(id) {
+            self.unfinished = Some(Unfinished::Hash(id));
+            return Ok(());
+        }
+        let queue_id = queue_of(data, id);
+        if is_followed(data, queue_id) {
+            let last_of_slot = CollectionId::from_bits(id.to_bits() | u128::from(u64::MAX));
+            self.from = Some(Bound::Included(last_of_slot.end_of_all()));
+            return Ok(());
+        }
+        let owner = if key == id.key(Part::Owner, &[]) { value.as_slice() } else { &[] };
+        match Root::read(data, id, owner)? {
+            Root::Missing => {
+                let rootless = self.rootless.entry(queue_id).or_default();
+                rootless.push(id);
+                if rootless.len() == COLLECTIONS_AT_ONCE {
+                    self.due.append(rootless);
+                }
+            }
+            Root::Of(ValueType::Hash) => {
+                self.hash = Some(id);
+                self.from = Some(Bound::Included(id.key(Part::Deadlines, &[])));
+            }
+            Root::Of(ValueType::Stream) => self.unfinished = Some(Unfinished::Stream(id)),
+            Root::Of(_) | Root::Unknown => {}
+        }
+        Ok(())
+    }
+
+    /// Records the first failure. The sweep then continues with the next collection.
+    fn note(&mut self, outcome: Result<(), CommandError>) {
+        let Err(error) = outcome else { return };
+        self.failure.get_or_insert(error);
+        self.unfinished = None;
+    }
+
+    fn end(self) {
+        if let Some(error) = self.failure {
+            tracing::warn!(%error, "elements of deleted collections were not removed; retrying");
+        }
+    }
+}
+
+/// Frees the cached summaries of collections whose shards this node does not lead.
+fn clear_summaries_of_followed_shards(data: &Data) {
+    for queue_id in data.write_queues.in_use() {
+        if is_followed(data, queue_id) {
+            data.write_queues.of(queue_id).lock().clear_summaries();
+        }
+    }
+}
+
+/// Locks the queue of a collection for a removal. `None` if another writer may use it, or another
+/// node leads the shard. A later sweep then continues.
+pub fn lock(data: &Data, id: CollectionId) -> Option<MutexGuard<'_, State>> {
+    let queue_id = queue_of(data, id);
+    let mut state = data.write_queues.of(queue_id).lock();
+    let is_free = !state.locks().cover_collection(id) && data.leads(&mut state);
+    is_free.then_some(state)
+}
+
+/// Maximum number of elements that the next batch removes. It is lower under backpressure, and on a
+/// nearly full disk, where the batch must fit into half of the room for removes.
+fn batch_limit(data: &Data, id: CollectionId) -> usize {
+    let queue_id = queue_of(data, id);
+    let limit = data.write_queues.of(queue_id).lock().max_background_effects().min(AT_ONCE);
+    if data.store.fullness() == Fullness::Ample {
+        return limit;
+    }
+    let room = usize::try_from(data.store.reserved_room(Claim::Remove)).unwrap_or(usize::MAX);
+    limit.min((room / 2 / REMOVAL_BYTES).max(1))
+}
+
+pub(crate) fn queue_of(data: &Data, id: CollectionId) -> QueueId {
+    data.write_queues.queue_of(&id.key(Part::Owner, &[]))
+}
+
+fn is_followed(data: &Data, queue_id: QueueId) -> bool {
+    data.cluster.as_ref().is_some_and(|it| it.shards.of(queue_id.shard()).lease().is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth_write_path::{Locked, QueueIds};
+
+    use super::*;
+    use crate::testing::{RefusingLog, data_with_log};
+    use crate::write_lock::WriteLock;
+
+    #[test]
+    fn a_sweep_that_removes_elements_is_soon_followed_by_another() {
+        let hour = Duration::from_secs(3600);
+        assert_eq!(pause_after(Duration::ZERO, 1), PAUSE);
+        assert_eq!(pause_after(hour, 1), MAX_PAUSE);
+        assert_eq!(pause_after(hour, 0), hour * PAUSE_FACTOR);
+    }
+
+    #[test]
+    fn elements_without_an_owner_are_removed() {
+        let (data, _) = data_with_log(RefusingLog::new);
+        let id = CollectionId::new(aryavarth_topology::Slot::of(b"key"), 1);
+        let elements = data.databases.elements();
+        for part in [Part::Items, Part::Stream, Part::Expiring, Part::Deadlines] {
+            elements.set(id.key(part, b"suffix"), "").unwrap();
+        }
+        let mut sweep = Sweep::begin(&data);
+        assert!(sweep.remove_next(&data).is_some());
+        assert_eq!(elements.len(), 0);
+        assert!(sweep.remove_next(&data).is_none());
+    }
+
+    /// Adds a hash with so many records besides its owner. Its key is its number.
+    fn add_hash(data: &Data, number: u64, records: usize) -> CollectionId {
+        let (key, elements) = (number.to_be_bytes(), data.databases.elements());
+        let id = CollectionId::new(aryavarth_topology::Slot::of(&key), number);
+        let tag = aryavarth::SetOptions::new().tag(ValueType::Hash.root_tag());
+        data.store.set_with(key, id.root(), tag).unwrap();
+        let owner = aryavarth_types::elements::owner(data.store.number(), &key);
+        elements.set(id.key(Part::Owner, &[]), owner).unwrap();
+        (0..records)
+            .for_each(|it| elements.set(id.key(Part::Names, &it.to_be_bytes()), "").unwrap());
+        id
+    }
+
+    #[test]
+    fn a_batch_removes_many_small_collections_or_a_part_of_a_large_one() {
+        for (collections, records, batches) in [(300, 2, 3), (2, AT_ONCE - 1, 2), (2, AT_ONCE, 3)] {
+            let (data, _) = data_with_log(RefusingLog::new);
+            let ids: Vec<_> = (0..2 * collections).map(|it| add_hash(&data, it, records)).collect();
+            (0..collections).for_each(|it| assert!(data.store.remove(it.to_be_bytes()).unwrap()));
+            let mut sweep = Sweep::begin(&data);
+            assert_eq!(std::iter::from_fn(|| sweep.remove_next(&data)).count(), batches);
+            assert_eq!(sweep.removed, data.databases.elements().len());
+            for (number, id) in (0..).zip(ids) {
+                let left =
+                    data.databases.elements().range(id.key(Part::Owner, &[])..id.end_of_all());
+                assert_eq!(left.count(), if number < collections { 0 } else { records + 1 });
+            }
+        }
+    }
+
+    #[test]
+    fn a_live_hash_costs_one_search_unless_it_has_deadlines() {
+        let (data, _) = data_with_log(RefusingLog::new);
+        let ids: Vec<_> = (0..10).map(|number| add_hash(&data, number, 3)).collect();
+        data.databases.elements().set(ids[4].key(Part::Deadlines, b"field"), "").unwrap();
+        let (mut sweep, mut searches, mut found) = (Sweep::begin(&data), 0, Vec::new());
+        while let Some(from) = sweep.from.take() {
+            sweep.visit(&data, from).unwrap();
+            found.extend(sweep.unfinished.take());
+            searches += 1;
+        }
+        assert!(matches!(found[..], [Unfinished::Hash(id)] if id == ids[4]));
+        assert_eq!(searches, ids.len() + 2);
+    }
+
+    #[test]
+    fn elements_remain_if_a_later_release_wrote_their_root() {
+        let id = CollectionId::new(aryavarth_topology::Slot::of(b"key"), 1);
+        // A module type, a form of roots, and a tag that this release does not know.
+        for (tag, first_byte) in [(15, 200), (12, 3), (14, 0)] {
+            let (data, _) = data_with_log(RefusingLog::new);
+            let root = [&[first_byte][..], &id.root()[1..], b"state"].concat();
+            let tag = aryavarth::SetOptions::new().tag(aryavarth::ValueTag::new(tag));
+            data.store.set_with("key", root, tag).unwrap();
+            let elements = data.databases.elements();
+            let owner = aryavarth_types::elements::owner(data.store.number(), b"key");
+            elements.set(id.key(Part::Owner, &[]), owner).unwrap();
+            elements.set(id.key(Part::Body, b"chunk"), "").unwrap();
+            assert!(Sweep::begin(&data).remove_next(&data).is_none(), "{first_byte}");
+            data.store.remove("key").unwrap();
+            assert!(Sweep::begin(&data).remove_next(&data).is_some());
+            assert_eq!(elements.len(), 0);
+        }
+    }
+
+    /// A command writes the elements of a new collection before its root.
+    #[test]
+    fn elements_remain_while_a_command_writes_the_collection() {
+        let (data, _) = data_with_log(RefusingLog::new);
+        let ids = [1, 2].map(|it| CollectionId::new(aryavarth_topology::Slot::of(b"key"), it));
+        let keys = ids.map(|id| id.key(Part::Names, b"member"));
+        let elements = data.databases.elements();
+        keys.iter().for_each(|key| elements.set(key, "").unwrap());
+        let remaining = || {
+            let mut sweep = Sweep::begin(&data);
+            while sweep.remove_next(&data).is_some() {}
+            keys.each_ref().map(|key| elements.contains(key).unwrap())
+        };
+        let locked = Locked::keys([&b"key"[..]]);
+        let lock = WriteLock::take(&data, QueueIds::only(QueueId::FIRST), locked).unwrap();
+        assert_eq!(remaining(), [true, true], "the command may use any collection");
+        lock.set_collections(QueueId::FIRST, Vec::new());
+        lock.add_collection(QueueId::FIRST, ids[0]);
+        assert_eq!(remaining(), [true, false]);
+        drop(lock);
+        assert_eq!(remaining(), [false, false]);
+    }
+}

@@ -1,0 +1,91 @@
+//! Removes the pending entries that removed groups and consumers of large streams have left behind.
+//!
+//! ```text
+//!  XGROUP DESTROY s g ─▶ removes the group, and adds a removed list: two records
+//!  sweep              ─▶ removes the pending entries of the list, and then the list
+//! ```
+//!
+//! Commands ignore these entries, and never add one to a removed list.
+
+use std::ops::Range;
+
+use aryavarth_types::elements::{CollectionId, Part, suffix};
+use aryavarth_types::stream::{ElementKey, REMOVED_LIST_KEYS};
+
+use super::elements;
+use crate::Data;
+use crate::bookkeeping::Bookkeeping;
+use crate::error::CommandError;
+use crate::sweep::{batch_limit, lock};
+
+/// Removes some entries of the removed lists of a stream, if there are any. One batch removes many
+/// short lists: otherwise clients could add lists to a stream faster than batches complete, and the
+/// sweep would never reach the next collection.
+pub(super) fn remove_some(
+    data: &Data,
+    id: CollectionId,
+) -> Result<Option<Bookkeeping>, CommandError> {
+    let ((from, to), limit, mut keys) = (REMOVED_LIST_KEYS, batch_limit(data, id), Vec::new());
+    for removed in elements::keys_in(data, &keys_between(id, from, to), limit)?.0 {
+        let Some(ElementKey::Removed(list)) = ElementKey::parse(suffix(&removed)) else { break };
+        let (from, to) = list.keys();
+        let (entries, has_more) =
+            elements::keys_in(data, &keys_between(id, &from, &to), limit - keys.len())?;
+        // The list remains as long as some entries may.
+        keys.extend(entries.into_iter().chain((!has_more).then_some(removed)));
+        if keys.len() >= limit {
+            break;
+        }
+    }
+    if keys.is_empty() {
+        return Ok(None);
+    }
+    let Some(state) = lock(data, id) else { return Ok(None) };
+    elements::remove(data, state, (id, &keys), |state| {
+        // The cached number of elements is now wrong.
+        state.drop_summary(id);
+        Ok(())
+    })
+}
+
+/// The keys of a stream whose suffixes are in `from..to`.
+fn keys_between(id: CollectionId, from: &[u8], to: &[u8]) -> Range<Vec<u8>> {
+    id.key(Part::Stream, from)..id.key(Part::Stream, to)
+}
+
+#[cfg(test)]
+mod tests {
+
+    use aryavarth_topology::Slot;
+    use aryavarth_types::stream::{PendingList, StreamId};
+
+    use super::*;
+    use crate::sweep::AT_ONCE;
+    use crate::testing::{RefusingLog, data_with_log};
+
+    /// Number of short lists.
+    const SHORT: u64 = 100;
+
+    #[test]
+    fn a_batch_removes_many_short_lists_or_a_part_of_a_long_one() {
+        let (data, id) = (data_with_log(RefusingLog::new).0, CollectionId::new(Slot::of(b"s"), 1));
+        let elements = data.databases.elements();
+        let add = |key: ElementKey<'_>| {
+            elements.set(id.key(Part::Stream, &key.suffix()), "").unwrap();
+        };
+        for generation in 0..=SHORT {
+            let list = PendingList { group: b"g", generation };
+            let entries = if generation < SHORT { 1 } else { AT_ONCE as u64 };
+            (0..entries).for_each(|n| add(ElementKey::Pending(list, StreamId::new(n, 0))));
+            add(ElementKey::Removed(list));
+        }
+        let current = PendingList { group: b"g", generation: SHORT + 1 };
+        add(ElementKey::Pending(current, StreamId::MIN));
+        // The first batch leaves as many entries of the long list as it removes of the others.
+        for remaining in [2 * SHORT + 2, 1] {
+            assert!(remove_some(&data, id).unwrap().is_some());
+            assert_eq!(elements.len(), remaining);
+        }
+        assert_eq!(remove_some(&data, id).unwrap(), None);
+    }
+}

@@ -1,0 +1,126 @@
+//! Takes and releases the [write locks](aryavarth_write_path::Locks) of queues, for threads other than workers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_node::Clustered;
+use aryavarth_replication::RecordsLock;
+use aryavarth_types::elements::CollectionId;
+use aryavarth_write_path::{BatchId, Locked, QueueId, QueueIds, State};
+
+use crate::Data;
+use crate::error::{CommandError, LOST};
+
+/// Time for the commands that have waited for a lock to run, before their keys are locked again.
+const PAUSE: Duration = Duration::from_millis(2);
+
+/// Bytes of a batch from which its proposal is announced. The log takes 10 ms or more for them.
+const LONG_BATCH: u64 = 8 << 20;
+
+/// Number of attempts to lock the records of a shard, and the delay between them.
+const LOCK_ATTEMPTS: u32 = 1000;
+const LOCK_INTERVAL: Duration = Duration::from_micros(200);
+
+const PENDING_WRITES: CommandError =
+    CommandError::retry("TRYAGAIN This node has pending writes and no majority; nothing was done");
+
+/// Keeps others from writing some keys of some queues, until it is dropped.
+pub struct WriteLock<'s> {
+    data: &'s Data,
+    queue_ids: QueueIds,
+    locked: Arc<Locked>,
+}
+
+impl WriteLock<'_> {
+    /// Waits for the lock, and until all earlier writes have completed.
+    ///
+    /// # Errors
+    /// In a cluster, if earlier writes do not complete because a shard has no majority.
+    pub fn take(
+        data: &Data,
+        queue_ids: QueueIds,
+        locked: Locked,
+    ) -> Result<WriteLock<'_>, CommandError> {
+        let lock = WriteLock { data, queue_ids, locked: Arc::new(locked) };
+        let queues = || lock.queue_ids.clone().map(|queue_id| data.write_queues.of(queue_id));
+        // In ascending order, so there are no deadlocks. No command is delayed yet.
+        for queue in queues() {
+            let mut earlier = queue.lock().locks().request(&lock.locked);
+            earlier.retain(|other| other.overlaps(&lock.locked));
+            drop(queue.lock_when(|state| !earlier.iter().any(|it| state.locks().contain(it))));
+        }
+        let earlier = queues().filter_map(|queue| {
+            let mut state = queue.lock_when(|state| state.locks().try_grant(&lock.locked));
+            // The holder has not read anything yet, so it does not depend on refused writes.
+            let _ = state.make_room();
+            state.newest_uncommitted()
+        });
+        data.await_all(&earlier.collect::<Vec<BatchId>>()).map_err(|_| PENDING_WRITES)?;
+        Ok(lock)
+    }
+
+    /// Locks a queue for `propose`, which proposes a batch of so many bytes. During a long one, workers
+    /// postpone the requests that need this queue, and serve the others.
+    pub fn proposing<R>(
+        &self,
+        queue_id: QueueId,
+        bytes: u64,
+        propose: impl FnOnce(&mut State) -> R,
+    ) -> R {
+        let queue = self.data.write_queues.of(queue_id);
+        if bytes < LONG_BATCH {
+            return propose(&mut queue.lock());
+        }
+        let proposed = queue.propose_long(propose);
+        self.data.announce_lock_change();
+        std::thread::sleep(PAUSE);
+        proposed
+    }
+
+    /// Allows the removal of all large collections but these.
+    pub fn set_collections(&self, queue_id: QueueId, ids: Vec<CollectionId>) {
+        self.data.lock_queue(queue_id).locks().set_collections(&self.locked, ids);
+    }
+
+    /// Keeps the elements of a new collection, which has no root yet, from removal.
+    pub fn add_collection(&self, queue_id: QueueId, id: CollectionId) {
+        self.data.lock_queue(queue_id).locks().add_collection(&self.locked, id);
+    }
+}
+
+impl Drop for WriteLock<'_> {
+    fn drop(&mut self) {
+        let queues = self.queue_ids.clone().map(|queue_id| self.data.write_queues.of(queue_id));
+        let mut is_awaited = false;
+        for queue in queues.clone() {
+            let mut state = queue.lock();
+            is_awaited |= state.locks().release(&self.locked);
+            state.waiters().touch_postponed();
+            is_awaited |= state.waiters().has_written();
+            self.data.unlock_written(state);
+        }
+        if is_awaited {
+            self.data.announce_lock_change();
+            std::thread::sleep(PAUSE);
+        }
+        queues.for_each(|queue| queue.remove_lock(&self.locked));
+    }
+}
+
+/// Stops this node from applying entries of a shard. For threads other than workers, as it waits.
+///
+/// # Errors
+/// If the records cannot be locked in time, as during a snapshot.
+pub fn lock_records(
+    cluster: Option<&Clustered>,
+    queue_id: QueueId,
+) -> Result<RecordsLock, CommandError> {
+    for _ in 0..LOCK_ATTEMPTS {
+        let shards = cluster.map(|cluster| &cluster.shards);
+        if let Some(lock) = shards.and_then(|shards| shards.of(queue_id.shard()).lock_records()) {
+            return Ok(lock);
+        }
+        std::thread::sleep(LOCK_INTERVAL);
+    }
+    Err(LOST)
+}

@@ -1,0 +1,373 @@
+//! The committer: syncs the log of a single server, applies the synced batches, and releases their
+//! replies.
+//!
+//! ```text
+//!  queue: a b c ─▶ take all ─▶ sync ─▶ apply a, b, c ─▶ committed ─▶ wake the waiting workers
+//!  queue: d e        gathers during the sync: the next sync commits both
+//! ```
+//!
+//! The committer has a thread, so that no worker waits for the disk. But waking that thread, and
+//! being woken by it, takes as long as a fast sync. So an otherwise idle worker commits by itself
+//! ([`Committer::commit_here`]) while the disk is fast.
+//!
+//! Before a sync, the committer waits for as many operations as the last sync had, at most for the
+//! [`gathering_time`] of that sync.
+//!
+//! With `durability = interval`, it syncs unsynced writes once an interval.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use aryavarth::{Appended, Durability, KvStore, gathering_time};
+use aryavarth_base::clock;
+use aryavarth_replication::{Activity, Progress, Watchdog};
+use parking_lot::{Condvar, Mutex};
+
+use super::{BatchError, BatchNumber, DurabilityPolicy, Proposed, QueueId, WriteQueues};
+use crate::free_space::VolumeWatch;
+use crate::metrics::LogMetrics;
+
+/// Workers commit by themselves only while syncs are at most this slow.
+const QUICK_SYNC: Duration = Duration::from_millis(1);
+/// Workers commit by themselves only up to this many unsynced bytes, because a long sync would stall them.
+const QUICK_SYNC_BYTES: u64 = 4 << 20;
+/// Maximum time between two checks of the policy and of the free space.
+const TICK: Duration = Duration::from_millis(100);
+
+pub enum Entry {
+    /// A batch that is in the log and not synced yet.
+    Appended(Arc<Proposed>, Appended),
+    /// A batch that the log has refused.
+    Refused(BatchNumber),
+}
+
+impl Entry {
+    fn number(&self) -> BatchNumber {
+        match self {
+            Entry::Appended(proposed, _) => proposed.number,
+            Entry::Refused(number) => *number,
+        }
+    }
+}
+
+#[derive(Default)]
+struct Entries {
+    waiting: VecDeque<Entry>,
+    operations: usize,
+}
+
+/// Batches that wait for a sync, and requests for syncs.
+#[derive(Default)]
+pub struct SyncQueue {
+    entries: Mutex<Entries>,
+    changed: Condvar,
+    /// Locked while batches are taken and committed, which keeps them in order.
+    committing: Mutex<()>,
+    /// Workers in [`SyncQueue::push_quietly`].
+    quiet: AtomicUsize,
+    /// Batches that were pushed and have not completed.
+    uncommitted: AtomicUsize,
+    unsynced: AtomicBool,
+    /// Whether a sync of unsynced writes is running.
+    syncing: AtomicBool,
+    /// Whether a thread waits for a sync.
+    asked: AtomicBool,
+    /// Whether a sync has failed. No later one succeeds.
+    has_failed: AtomicBool,
+    syncs: Mutex<Syncs>,
+    synced: Condvar,
+    stopping: AtomicBool,
+    /// Operations of the last commit, and how long its sync took.
+    last_operations: AtomicUsize,
+    last_sync_nanos: AtomicU64,
+    metrics: Arc<LogMetrics>,
+    /// The rounds of the committer's thread.
+    rounds: Progress,
+    /// The running sync, on whichever thread commits.
+    running_sync: Progress,
+    /// Bytes that were written since the last sync began, for which the watchdog allows extra time.
+    unsynced_bytes: AtomicU64,
+    watchdog: OnceLock<Arc<Watchdog>>,
+}
+
+/// Requested syncs, by number.
+#[derive(Default)]
+struct Syncs {
+    /// The last one requested.
+    asked: u64,
+    /// The last one done.
+    done: u64,
+}
+
+impl SyncQueue {
+    pub fn new(metrics: Arc<LogMetrics>) -> SyncQueue {
+        SyncQueue { metrics, ..SyncQueue::default() }
+    }
+
+    pub fn metrics(&self) -> &LogMetrics {
+        &self.metrics
+    }
+
+    /// Lets `watchdog` watch the committer's thread and its syncs.
+    pub fn register_with(self: &Arc<Self>, watchdog: &Arc<Watchdog>) {
+        self.watchdog.get_or_init(|| Arc::clone(watchdog));
+        let queue = Arc::downgrade(self);
+        watchdog.watch(Activity::SyncThread, move || queue.upgrade()?.rounds.sample());
+        let queue = Arc::downgrade(self);
+        watchdog.watch(Activity::Disk, move || queue.upgrade()?.running_sync.sample());
+    }
+
+    /// Records that a batch of this size is written to the log, so that the next sync has to cover it.
+    pub fn note_written(&self, bytes: u64) {
+        self.unsynced_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    fn allow_for_sync(&self, bytes: u64) {
+        if let Some(watchdog) = self.watchdog.get() {
+            watchdog.allow_for_sync(bytes);
+        }
+    }
+
+    /// Adds a batch.
+    pub fn push(&self, entry: Entry) {
+        self.uncommitted.fetch_add(1, Ordering::AcqRel);
+        let mut entries = self.entries.lock();
+        if let Entry::Appended(proposed, _) = &entry {
+            entries.operations += proposed.batch.len();
+        }
+        entries.waiting.push_back(entry);
+        // Read under the lock: `push_quietly` checks the entries afterwards.
+        if self.quiet.load(Ordering::Relaxed) == 0 {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Runs `push`, which may add batches, without waking the committer's thread. Returns whether
+    /// batches wait. The caller must then commit them or call [`SyncQueue::wake`].
+    pub fn push_quietly(&self, push: impl FnOnce()) -> bool {
+        self.quiet.fetch_add(1, Ordering::Relaxed);
+        push();
+        self.quiet.fetch_sub(1, Ordering::Relaxed);
+        !self.entries.lock().waiting.is_empty()
+    }
+
+    /// Wakes the committer's thread.
+    pub fn wake(&self) {
+        let _entries = self.entries.lock();
+        self.changed.notify_one();
+    }
+
+    /// Whether all batches have completed.
+    pub fn is_idle(&self) -> bool {
+        self.uncommitted.load(Ordering::Acquire) == 0
+    }
+
+    /// Records that there are unsynced writes.
+    pub fn mark_unsynced(&self) {
+        if !self.unsynced.load(Ordering::Relaxed) {
+            self.unsynced.store(true, Ordering::Release);
+        }
+    }
+
+    /// Whether all writes recorded by `mark_unsynced` and all completed batches are synced.
+    pub fn is_synced(&self) -> bool {
+        // The order matters: `syncing` is set before `unsynced` is cleared, and `has_failed` is set
+        // before `syncing` is cleared.
+        !self.unsynced.load(Ordering::Acquire)
+            && !self.syncing.load(Ordering::Acquire)
+            && !self.has_failed.load(Ordering::Acquire)
+    }
+
+    /// Syncs all earlier writes, and waits for that at most for `longest`. Returns whether they are
+    /// synced.
+    pub fn sync_now(&self, longest: Option<Duration>) -> bool {
+        let mut syncs = self.syncs.lock();
+        syncs.asked += 1;
+        let mine = syncs.asked;
+        drop(syncs);
+        self.asked.store(true, Ordering::Release);
+        let entries = self.entries.lock();
+        self.changed.notify_one();
+        drop(entries);
+        let mut syncs = self.syncs.lock();
+        let is_due = |syncs: &mut Syncs| syncs.done < mine;
+        match longest {
+            None => self.synced.wait_while(&mut syncs, is_due),
+            Some(longest) => _ = self.synced.wait_while_for(&mut syncs, is_due, longest),
+        }
+        syncs.done >= mine && !self.has_failed.load(Ordering::Acquire)
+    }
+
+    /// Stops the committer once the queue is empty.
+    pub fn stop(&self) {
+        self.stopping.store(true, Ordering::Release);
+        let _entries = self.entries.lock();
+        self.changed.notify_one();
+    }
+
+    /// Waits at most for `longest` until there are batches, then briefly for more of them.
+    fn wait(&self, longest: Duration) {
+        let mut entries = self.entries.lock();
+        let is_disturbed =
+            || self.stopping.load(Ordering::Acquire) || self.asked.load(Ordering::Acquire);
+        let is_idle = |entries: &mut Entries| entries.waiting.is_empty() && !is_disturbed();
+        self.changed.wait_while_for(&mut entries, is_idle, longest);
+        let expected = self.last_operations.load(Ordering::Relaxed);
+        let last_sync = Duration::from_nanos(self.last_sync_nanos.load(Ordering::Relaxed));
+        let is_short = |entries: &mut Entries| {
+            !entries.waiting.is_empty() && entries.operations < expected && !is_disturbed()
+        };
+        self.changed.wait_while_for(&mut entries, is_short, gathering_time(last_sync));
+    }
+
+    /// Takes all waiting batches. The caller must hold `committing`.
+    fn take(&self) -> VecDeque<Entry> {
+        let taken = std::mem::take(&mut *self.entries.lock());
+        if !taken.waiting.is_empty() {
+            self.last_operations.store(taken.operations, Ordering::Relaxed);
+        }
+        taken.waiting
+    }
+}
+
+pub struct Committer {
+    pub store: KvStore,
+    pub queue: Arc<SyncQueue>,
+    /// The write queues to notify when a batch completes.
+    pub write_queues: WriteQueues,
+    /// The queue whose batches it commits.
+    pub queue_id: QueueId,
+    pub policy: Arc<DurabilityPolicy>,
+    /// Called after batches have completed.
+    pub wake: Box<dyn Fn() + Send + Sync>,
+}
+
+impl Committer {
+    /// Commits the waiting batches on the calling thread, an otherwise idle worker. Returns whether
+    /// it did: not if another thread is committing, or if the sync may be slow.
+    pub fn commit_here(&self) -> bool {
+        let last_sync = Duration::from_nanos(self.queue.last_sync_nanos.load(Ordering::Relaxed));
+        if last_sync > QUICK_SYNC
+            || self.queue.unsynced_bytes.load(Ordering::Relaxed) > QUICK_SYNC_BYTES
+        {
+            return false;
+        }
+        let Some(_committing) = self.queue.committing.try_lock() else { return false };
+        self.commit(self.queue.take());
+        true
+    }
+
+    /// Runs until the queue is stopped and empty.
+    pub fn run(&self) {
+        let mut synced_at = clock::monotonic();
+        let mut volume = VolumeWatch::default();
+        loop {
+            self.queue.rounds.advance();
+            volume.look(&self.store);
+            let interval = match self.policy.get() {
+                Durability::Interval(interval) => interval,
+                _ => TICK,
+            };
+            self.queue.wait(self.until_sync(interval, synced_at).unwrap_or(interval).min(TICK));
+            let committing = self.queue.committing.lock();
+            let taken = self.queue.take();
+            let is_idle = taken.is_empty();
+            self.commit(taken);
+            drop(committing);
+            if !is_idle {
+                synced_at = clock::monotonic();
+            } else if self.queue.stopping.load(Ordering::Acquire) {
+                self.answer_syncs();
+                return;
+            }
+            self.answer_syncs();
+            if self.until_sync(interval, synced_at) == Some(Duration::ZERO) {
+                synced_at = clock::monotonic();
+                self.sync_if_written();
+            }
+        }
+    }
+
+    /// Time until unsynced writes must be synced; `None` if there are none, or if the policy
+    /// requires no sync.
+    fn until_sync(&self, interval: Duration, synced_at: Duration) -> Option<Duration> {
+        // The policy may have become stricter since the writes.
+        let waits =
+            self.policy.get() != Durability::Os && self.queue.unsynced.load(Ordering::Acquire);
+        waits.then(|| interval.saturating_sub(clock::monotonic().saturating_sub(synced_at)))
+    }
+
+    fn sync_if_written(&self) {
+        self.queue.syncing.store(true, Ordering::Release);
+        if self.queue.unsynced.swap(false, Ordering::AcqRel) {
+            // A failure also fences the store, so the next write reports it.
+            let _ = self.sync();
+        }
+        self.queue.syncing.store(false, Ordering::Release);
+    }
+
+    /// Answers all requests for syncs with one sync.
+    fn answer_syncs(&self) {
+        if !self.queue.asked.swap(false, Ordering::AcqRel) {
+            return;
+        }
+        let asked = self.queue.syncs.lock().asked;
+        self.sync_if_written();
+        self.queue.syncs.lock().done = asked;
+        self.queue.synced.notify_all();
+    }
+
+    fn sync(&self) -> Result<(), aryavarth::Error> {
+        let begun = clock::monotonic();
+        self.queue.allow_for_sync(self.queue.unsynced_bytes.swap(0, Ordering::Relaxed));
+        let running = self.queue.running_sync.begin();
+        let outcome = self.store.sync();
+        drop(running);
+        self.queue.allow_for_sync(0);
+        let took = clock::monotonic().saturating_sub(begun);
+        self.queue.last_sync_nanos.store(took.as_nanos() as u64, Ordering::Relaxed);
+        self.queue.metrics.sync(took, &outcome);
+        if outcome.is_err() {
+            self.queue.has_failed.store(true, Ordering::Release);
+        }
+        outcome
+            .inspect_err(|error| tracing::error!(%error, "sync failed: no more writes are taken"))
+    }
+
+    fn commit(&self, taken: VecDeque<Entry>) {
+        let Some(last) = taken.back().map(Entry::number) else { return };
+        let count = taken.len();
+        match self.sync_and_apply(taken) {
+            // Only Raft logs have a deadline for gathering.
+            Ok(()) => _ = self.write_queues.of(self.queue_id).completed(last),
+            Err(error) => self.fail(last, &error),
+        }
+        self.queue.uncommitted.fetch_sub(count, Ordering::AcqRel);
+        (self.wake)();
+    }
+
+    fn sync_and_apply(&self, taken: VecDeque<Entry>) -> Result<(), BatchError> {
+        if taken.iter().any(|entry| matches!(entry, Entry::Appended(..))) {
+            self.sync().map_err(|error| match error {
+                // An earlier sync has failed. These batches are in the log all the same.
+                aryavarth::Error::Fenced { cause } => BatchError::Unknown(cause),
+                other => other.into(),
+            })?;
+        }
+        for entry in taken {
+            if let Entry::Appended(proposed, appended) = entry {
+                self.store.apply(&proposed.batch, appended)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails all batches in flight: those taken, and those appended since.
+    fn fail(&self, taken: BatchNumber, error: &BatchError) {
+        let queue = self.write_queues.of(self.queue_id);
+        queue.failed(error);
+        queue.completed(taken);
+    }
+}

@@ -1,0 +1,106 @@
+//! The end of batches: the log has committed them, or refused them.
+
+use std::sync::Arc;
+
+use aryavarth::WriteBatch;
+use aryavarth_base::clock;
+use aryavarth_topology::ELEMENTS;
+
+use super::overlay::Overlay;
+use super::{
+    BatchError, BatchNumber, CompletedBatches, Note, Order, Proposed, SPARE, SPARE_BYTES, State,
+    Trouble,
+};
+
+/// Maximum number of effects of which the observer is notified while the queue is locked. Events of
+/// many keys take long, and workers would wait.
+const OBSERVED_AT_ONCE: usize = 500;
+
+impl State {
+    /// Called when the log has refused a batch. It completes after those in flight before it. A log
+    /// that needs every number receives this one even if no batch is in flight.
+    pub(super) fn refused(&mut self, number: BatchNumber, error: BatchError) {
+        self.trouble = match &error {
+            BatchError::DiskFull => Trouble::DiskFull { since: clock::monotonic() },
+            BatchError::Refused(_) | BatchError::Io(_) | BatchError::NotLed => Trouble::None,
+            fenced => Trouble::Fenced(fenced.clone().as_earlier()),
+        };
+        self.outcomes.fail(number..=number, &error);
+        if self.in_flight.is_empty() && self.log.order() == Order::WithGaps {
+            self.outcomes.complete(number);
+        } else {
+            self.log.complete_after(number);
+        }
+    }
+
+    /// Triggers the watches on all keys of a batch that was refused, and runs the commands again that
+    /// wait for them: they may have seen its effects.
+    pub(super) fn take_back(&mut self, batch: &WriteBatch) {
+        if batch.operations().any(|operation| operation.keyspace == ELEMENTS.number) {
+            // The batch does not name the keys of these collections.
+            self.watches.touched_all();
+            self.waiters.touched_all();
+        } else {
+            self.touch(batch);
+        }
+        self.elements.forget();
+    }
+
+    pub(super) fn retire(&mut self, number: BatchNumber) -> CompletedBatches {
+        let mut completed = CompletedBatches::default();
+        while let Some(batch) = self.in_flight.front()
+            && batch.proposed.number <= number
+        {
+            let batch = self.in_flight.pop_front().expect("just seen");
+            self.bytes_in_flight -= batch.proposed.batch.bytes();
+            completed.operations += batch.operations;
+            completed.bytes += batch.proposed.batch.bytes();
+            completed.proposed_at = batch.proposed_at;
+            let failed = || self.outcomes.failure(batch.proposed.number).is_some();
+            #[cfg(feature = "simulation")]
+            if crate::planted::overlay_is_stale() && failed() {
+                self.stale.push(batch);
+                continue;
+            }
+            if self.observed.wants_descriptions() {
+                match self.outcomes.failure(batch.proposed.number) {
+                    None => self.observed.feed(&batch.proposed.batch, &batch.notes),
+                    // It may still be committed.
+                    Some(BatchError::Undecided(_)) => {
+                        self.observed.feed(&batch.proposed.batch, &[Note::Undescribed]);
+                    }
+                    Some(_) => {}
+                }
+            }
+            if self.observed.wants(&batch.notes) && !failed() {
+                let is_large = batch.proposed.batch.len() > OBSERVED_AT_ONCE;
+                if is_large || !completed.unobserved.is_empty() {
+                    completed.unobserved.push((Arc::clone(&batch.proposed), batch.notes));
+                } else {
+                    self.observed.committed(&batch.proposed.batch, &batch.notes);
+                }
+            }
+            self.elements.retire(&batch.proposed.batch, batch.proposed.number);
+            if failed() {
+                self.elements.clear_summaries();
+            }
+            self.recycle(batch.proposed, batch.overlay);
+        }
+        completed
+    }
+
+    pub(super) fn recycle(&mut self, proposed: Arc<Proposed>, mut overlay: Overlay) {
+        if self.spare.len() < SPARE
+            && let Some(Proposed { batch, .. }) = Arc::into_inner(proposed)
+            && let Some(mut batch) = Arc::into_inner(batch)
+            && batch.bytes() <= SPARE_BYTES
+        {
+            batch.clear();
+            self.spare.push(batch);
+        }
+        if self.open.overlay.is_empty() {
+            overlay.clear();
+            self.open.overlay = overlay;
+        }
+    }
+}

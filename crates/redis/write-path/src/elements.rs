@@ -1,0 +1,384 @@
+//! Uncommitted changes of the records of large collections: blocks and single elements.
+//!
+//! ```text
+//!  committed     a b c   e f      in the store
+//!  uncommitted     b̶   d   f'     in the batches; the newest change of each key counts
+//!  a command     a   c d e f'
+//! ```
+//!
+//! The store may have applied some of the changes already. That makes no difference, because a change
+//! contains the new value of a record, not a difference.
+//!
+//! The first command that needs the changes [in order](order) creates this order, and each change
+//! updates it.
+
+mod order;
+
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
+
+use aryavarth::{Effect, KeyspaceNumber, WriteBatch};
+use aryavarth_base::containment::uncontained;
+use aryavarth_topology::ELEMENTS;
+use aryavarth_types::blocks;
+use aryavarth_types::elements::CollectionId;
+use aryavarth_types::stream::{BlockSummary, StreamId};
+
+use self::order::{Batches, RecordOrder};
+pub use self::order::{ChangedRecord, ChangedRecords};
+use super::{BatchId, BatchNumber, InFlight, Open, State, Uncommitted};
+
+const KEYSPACE: KeyspaceNumber = ELEMENTS.number;
+/// Maximum number of collections with a cached summary.
+const MAX_SUMMARIES: usize = 1024;
+
+/// The length and the ends of a collection after all uncommitted changes. Each queue caches them, so
+/// that `RPUSH` need not search for the end of the list.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// Number of elements in its main part.
+    pub count: u64,
+    /// Two positions of a list that is not empty, or two packed scores of a sorted set. No element
+    /// is before the first or behind the second. Of a stream, the two parts of the id of its last
+    /// piece, which may have been removed.
+    pub ends: Option<(u64, u64)>,
+    /// The first block of a stream, if `XADD` has read it and it has lost no entries since.
+    pub first_block: Option<BlockSummary>,
+    /// A piece of a stream before which there are no entries. It may have been removed.
+    pub first_piece: Option<StreamId>,
+    /// Whether a hash may have fields that expire.
+    pub has_expiring: bool,
+    /// The newest batch that has changed it.
+    pub batch: Option<BatchId>,
+}
+
+/// An uncommitted change of a single element.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ElementChange<'s> {
+    /// `None` if the element is removed.
+    pub value: Option<&'s [u8]>,
+    pub batch: BatchId,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct UncommittedElements {
+    /// The newest batch that changes elements. It may have completed.
+    newest: BatchNumber,
+
+    /// `None` until a command needs it.
+    order: Option<RecordOrder>,
+    summaries: ById<Summary>,
+}
+
+type ById<T> = HashMap<CollectionId, T, BuildHasherDefault<IdHasher>>;
+
+/// Hashes [`CollectionId`]s, which contain random numbers.
+#[derive(Debug, Default)]
+struct IdHasher(u64);
+
+impl Hasher for IdHasher {
+    /// Ignores the slot.
+    fn write(&mut self, _: &[u8]) {}
+
+    fn write_u64(&mut self, number: u64) {
+        self.0 = number;
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+impl UncommittedElements {
+    /// Called when the open batch was created outside of this queue, without
+    /// [`State::cache_summary`].
+    pub(super) fn take_over(&mut self, open: &Open) {
+        let Open { number, batch, .. } = open;
+        if batch.operations().any(|operation| operation.keyspace == KEYSPACE) {
+            self.newest = *number;
+            if let Some(order) = &mut self.order {
+                order.add_all(*number, batch);
+            }
+            self.clear_summaries();
+        }
+    }
+
+    /// Called when a batch is no longer in flight. If the batch has failed, the order is wrong from
+    /// then on. That does no harm: all batches that are computed from it fail, too, and so do the
+    /// replies that depend on them.
+    pub(super) fn retire(&mut self, batch: &WriteBatch, number: BatchNumber) {
+        match &mut self.order {
+            Some(order) if self.newest > number => order.retire(number, batch),
+            Some(order) => order.clear(),
+            None => {}
+        }
+    }
+
+    /// Called after operations have moved within their batch.
+    pub(super) fn drop_order(&mut self) {
+        self.order = None;
+    }
+
+    /// Called after uncommitted changes were taken back.
+    pub(super) fn forget(&mut self) {
+        self.order = None;
+        self.clear_summaries();
+    }
+
+    /// Called when changes have failed, or other writers may have changed collections.
+    pub(super) fn clear_summaries(&mut self) {
+        if !self.summaries.is_empty() {
+            // Frees the memory, too: this node may not lead the shard any more.
+            self.summaries = HashMap::default();
+        }
+    }
+}
+
+impl State {
+    /// Sets a single element in the open batch, or removes a record if `value` is `None`.
+    pub fn stage_element(&mut self, key: &[u8], value: Option<&[u8]>) {
+        self.stage_record(key, blocks::single(key, value));
+    }
+
+    /// Changes a record of a collection in the open batch. This replaces an earlier change, unless that
+    /// precedes a savepoint: a block that gets many elements is written once.
+    pub fn stage_record(&mut self, key: &[u8], effect: Effect<'_>) {
+        uncontained(|| self.add_change(key, effect));
+    }
+
+    fn add_change(&mut self, key: &[u8], effect: Effect<'_>) {
+        let Open { number, batch, overlay, fixed, before_request, replaced, .. } = &mut self.open;
+        let earlier = overlay.find(batch, KEYSPACE, key).filter(|operation| operation >= fixed);
+        if let Some(operation) = earlier {
+            if operation < *before_request {
+                replaced.save(batch, operation);
+            }
+            batch.replace(operation, effect);
+        } else {
+            batch.in_keyspace(KEYSPACE).push(key, effect);
+        }
+        self.elements.newest = *number;
+        if let Some(order) = &mut self.elements.order {
+            order.add((*number, earlier.unwrap_or(batch.len() - 1)), key, effect);
+        }
+    }
+
+    /// Whether there may be uncommitted changes of elements.
+    fn has_elements(&self) -> bool {
+        self.is_uncommitted(self.elements.newest)
+    }
+
+    /// The newest uncommitted change of an element that is never in a block.
+    pub fn find_element(&mut self, key: &[u8]) -> Option<ElementChange<'_>> {
+        if !self.has_elements() {
+            return None;
+        }
+        let Uncommitted { batch, effect, .. } = self.find(KEYSPACE, key)?;
+        let value = match effect {
+            Effect::Set { value, .. } => Some(value),
+            Effect::Remove => None,
+        };
+        Some(ElementChange { value, batch })
+    }
+
+    /// The uncommitted records of a collection. `None` if there are none.
+    pub fn changed_records(&mut self, id: CollectionId) -> Option<ChangedRecords<'_>> {
+        if !self.has_elements() {
+            return None;
+        }
+        let order = self.elements.order.get_or_insert_with(|| {
+            let mut order = RecordOrder::default();
+            for InFlight { proposed, .. } in &self.in_flight {
+                order.add_all(proposed.number, &proposed.batch);
+            }
+            order.add_all(self.open.number, &self.open.batch);
+            order
+        });
+        order.sort(id, Batches(&self.in_flight, &self.open.batch)).then_some(())?;
+        self.elements.order.as_ref()?.of(self, id)
+    }
+
+    /// Passes the cached summary of a collection to `read`. Also returns the batch that has changed
+    /// it, unless that has completed: then a reply need not wait for it.
+    #[inline]
+    pub fn read_summary<R>(
+        &self,
+        id: CollectionId,
+        read: impl FnOnce(&Summary) -> R,
+    ) -> Option<(R, Option<BatchId>)> {
+        let summary = self.elements.summaries.get(&id)?;
+        Some((read(summary), summary.batch.filter(|batch| self.is_uncommitted(batch.number))))
+    }
+
+    /// Whether a batch is open or in flight.
+    fn is_uncommitted(&self, number: BatchNumber) -> bool {
+        number >= self.oldest_uncommitted()
+    }
+
+    /// The oldest batch in flight, or the open one.
+    fn oldest_uncommitted(&self) -> BatchNumber {
+        self.in_flight.front().map_or(self.open.number, |it| it.proposed.number)
+    }
+
+    /// Caches the summary of a collection. The caller must update it with each change.
+    pub fn cache_summary(&mut self, id: CollectionId, summary: Summary) {
+        let summaries = &mut self.elements.summaries;
+        if summaries.len() >= MAX_SUMMARIES && !summaries.contains_key(&id) {
+            summaries.clear();
+        }
+        summaries.insert(id, summary);
+    }
+
+    /// The cached summary of a collection, to update it.
+    #[inline]
+    pub fn summary_mut(&mut self, id: CollectionId) -> Option<&mut Summary> {
+        self.elements.summaries.get_mut(&id)
+    }
+
+    /// Called when a collection was removed, or changed without an update of its summary.
+    pub fn drop_summary(&mut self, id: CollectionId) {
+        self.elements.summaries.remove(&id);
+    }
+
+    /// Called when another node may have changed collections.
+    pub fn clear_summaries(&mut self) {
+        self.elements.clear_summaries();
+    }
+
+    /// Whether the observer must be notified of all changed keys, also if only elements change.
+    pub fn notes_changes(&self) -> bool {
+        self.observed.wants_all()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use aryavarth_topology::Slot;
+    use aryavarth_types::elements::Part;
+
+    use super::*;
+    use crate::fake::write_queues;
+    use crate::{Accepted, BatchError, Log, Proposed, QueueId, WatchFlag, WriteQueue};
+
+    /// The keys of the uncommitted records of a list, the removed ones last.
+    fn changed_items(state: &mut State, id: CollectionId) -> Vec<Vec<u8>> {
+        let Some(changed) = state.changed_records(id) else { return Vec::new() };
+        let (from, to) = (id.key(Part::Items, &[]), id.end(Part::Items));
+        let all = changed.set_in((&from, &to)).chain(changed.removed_in((&from, &to)));
+        all.map(|record| record.key.to_vec()).collect()
+    }
+
+    #[test]
+    fn the_changes_of_a_script_are_seen_while_they_are_in_flight() {
+        let (write_queues, id) = (write_queues(1), CollectionId::new(Slot::of(b"key"), 1));
+        let mut state = write_queues.of(QueueId::FIRST).lock();
+        let key = id.key(Part::Items, b"1");
+        let mut batch = WriteBatch::new();
+        batch.in_keyspace(KEYSPACE).set(&key, "x");
+        let summary = Summary { count: 7, ..Summary::default() };
+        for cached in [None, Some(summary)] {
+            cached.iter().for_each(|summary| state.cache_summary(id, *summary));
+            let proposed = state.propose(batch.clone());
+            assert_eq!(changed_items(&mut state, id), [&key[..]]);
+            assert_eq!(state.find_element(&key).map(|change| change.batch), Some(proposed));
+            assert_eq!(state.read_summary(id, |summary| *summary), None);
+            drop(state);
+            write_queues.of(QueueId::FIRST).completed(proposed.number);
+            state = write_queues.of(QueueId::FIRST).lock();
+            assert!(changed_items(&mut state, id).is_empty());
+        }
+    }
+
+    #[test]
+    fn changes_that_are_taken_back_uncover_earlier_ones() {
+        let (write_queues, id) = (write_queues(1), CollectionId::new(Slot::of(b"key"), 1));
+        let mut state = write_queues.of(QueueId::FIRST).lock();
+        let [first, second] = [b"1", b"2"].map(|suffix| id.key(Part::Items, suffix));
+        state.stage_element(&first, Some(b"x"));
+        let savepoint = state.savepoint();
+        state.stage_element(&first, None);
+        state.stage_element(&second, Some(b"x"));
+        state.roll_back(savepoint);
+        assert_eq!(changed_items(&mut state, id), [&first[..]]);
+        assert_eq!(state.find_element(&first).and_then(|change| change.value), Some(&b"x"[..]));
+    }
+
+    #[test]
+    fn an_undone_request_restores_the_changes_that_it_has_replaced() {
+        let (write_queues, id) = (write_queues(1), CollectionId::new(Slot::of(b"key"), 1));
+        let mut state = write_queues.of(QueueId::FIRST).lock();
+        let [first, second, third] = [b"1", b"2", b"3"].map(|suffix| id.key(Part::Items, suffix));
+        state.stage_element(&first, Some(b"a"));
+        state.stage_element(&second, Some(b"b"));
+        let (before, start) = (state.gathered(), state.begin_request());
+        state.stage_element(&first, Some(b"c"));
+        state.stage_element(&second, Some(b"longer"));
+        state.stage_element(&second, None);
+        assert_eq!(state.gathered().0, 2);
+        state.stage_element(&third, Some(b"d"));
+        state.stage_element(&second, Some(b"e"));
+        state.stage_element(&first, Some(b"longer"));
+        state.undo_request(start);
+        assert_eq!(state.gathered().0, before.0);
+        for (key, value) in [(first, Some(&b"a"[..])), (second, Some(b"b")), (third, None)] {
+            assert_eq!(state.find_element(&key).and_then(|change| change.value), value);
+        }
+    }
+
+    #[test]
+    fn a_completed_batch_leaves_the_order() {
+        let (write_queues, id) = (write_queues(1), CollectionId::new(Slot::of(b"key"), 1));
+        let queue = write_queues.of(QueueId::FIRST);
+        for suffix in [1, 2, 1, 3] {
+            let mut state = queue.lock();
+            state.stage_element(&id.key(Part::Items, &[suffix]), Some(b"x"));
+            state.propose_gathered();
+        }
+        for (completed, left) in (1..).zip([3, 2, 1, 0]) {
+            queue.completed(BatchNumber(completed));
+            assert_eq!(changed_items(&mut queue.lock(), id).len(), left);
+        }
+    }
+
+    #[test]
+    fn each_element_that_exists_has_one_lot() {
+        let (write_queues, id) = (write_queues(1), CollectionId::new(Slot::of(b"key"), 1));
+        let mut state = write_queues.of(QueueId::FIRST).lock();
+        let [first, second, third] = [b"1", b"2", b"3"].map(|suffix| id.key(Part::Items, suffix));
+        state.stage_element(&first, Some(b"1"));
+        state.stage_element(&second, Some(b"1"));
+        state.propose_gathered();
+        state.stage_element(&third, Some(b"1"));
+        state.stage_element(&first, Some(b"2"));
+        state.stage_element(&second, None);
+        state.stage_element(&third, Some(b"long"));
+        let changed = state.changed_records(id).unwrap();
+        let drawn = (0..changed.lots()).filter_map(|lot| changed.with_lot(lot));
+        assert!(drawn.map(|(record, _)| record.key).eq([&third, &first]));
+    }
+
+    struct Full;
+
+    impl Log for Full {
+        fn propose(&self, _: &Arc<Proposed>) -> Result<Accepted, BatchError> {
+            Err(BatchError::DiskFull)
+        }
+
+        fn complete_after(&self, _: BatchNumber) {}
+    }
+
+    #[test]
+    fn a_refused_change_of_an_element_triggers_watches() {
+        let queue = WriteQueue::new(QueueId::FIRST, Arc::new(Full), Arc::default());
+        let (mut state, flag) = (queue.lock(), WatchFlag::default());
+        let id = CollectionId::new(Slot::of(b"key"), 1);
+        state.stage_element(&id.key(Part::Items, b"1"), Some(b"x"));
+        state.watch(KeyspaceNumber::DEFAULT, b"key", &flag);
+        assert!(!flag.is_raised());
+        assert_eq!(state.make_room(), Err(BatchError::DiskFull));
+        assert!(flag.is_raised());
+        assert_eq!(state.find_element(&id.key(Part::Items, b"1")), None);
+    }
+}

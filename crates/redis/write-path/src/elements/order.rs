@@ -1,0 +1,256 @@
+//! The uncommitted records of each collection, in the order of their keys.
+//!
+//! # Invariants
+//! - Once a collection is sorted, each record that the open batch or a batch in flight changes is either
+//!   in `set` or in `removed`, with its newest change.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound::{Excluded, Included, Unbounded};
+
+use aryavarth::{Effect, Operation, ValueTag, WriteBatch};
+use aryavarth_types::elements::CollectionId;
+
+use super::{ById, KEYSPACE};
+use crate::{BatchId, BatchNumber, InFlight, State};
+
+/// Number of collections for which an empty order has room.
+const KEPT: usize = 56;
+
+/// A batch, and the number of an operation in it.
+type Place = (BatchNumber, usize);
+type Keys = BTreeMap<Box<[u8]>, Change>;
+
+#[derive(Debug, Default)]
+pub(super) struct RecordOrder(ById<Collection>);
+
+#[derive(Debug, Default)]
+struct Collection {
+    set: Keys,
+    /// Apart from `set`, so that a search need not pass all that was popped from a queue.
+    removed: Keys,
+    /// All operations on the collection, the oldest one first.
+    places: VecDeque<Place>,
+    /// Number of the first `places` that `set` and `removed` reflect.
+    sorted: usize,
+    /// No record in `set` has more elements.
+    widest: u64,
+}
+
+#[derive(Debug)]
+struct Change {
+    place: Place,
+    /// A version of the store, and the number of elements that the record has in it.
+    stored: Cell<Option<(u64, u8)>>,
+}
+
+fn elements(effect: Effect<'_>) -> u64 {
+    match effect {
+        Effect::Set { value: [count, ..], tag: ValueTag::BLOCK, .. } => (*count).into(),
+        effect => (effect != Effect::Remove).into(),
+    }
+}
+
+impl Collection {
+    fn insert(&mut self, place: Place, key: &[u8], effect: Effect<'_>) {
+        let Collection { set, removed, .. } = self;
+        let (to, from) = if effect == Effect::Remove { (removed, set) } else { (set, removed) };
+        from.remove(key);
+        to.insert(key.into(), Change { place, stored: Cell::new(None) });
+    }
+}
+
+/// The batches in flight, and the open one.
+#[derive(Clone, Copy)]
+pub(super) struct Batches<'b>(pub &'b VecDeque<InFlight>, pub &'b WriteBatch);
+
+impl<'b> Batches<'b> {
+    #[inline]
+    fn operation(self, (number, at): Place) -> Operation<'b> {
+        let Batches(in_flight, open) = self;
+        let batch = in_flight.get(in_flight.partition_point(|it| it.proposed.number < number));
+        batch.map_or(open, |it| &it.proposed.batch).operation(at)
+    }
+}
+
+impl RecordOrder {
+    /// Adds a change of the newest batch. It may have replaced one at the same place.
+    pub fn add(&mut self, place: Place, key: &[u8], effect: Effect<'_>) {
+        let Some(id) = CollectionId::of_element(key) else { return };
+        let collection = self.0.entry(id).or_default();
+        collection.widest = elements(effect).max(collection.widest);
+        if collection.places.back().is_none_or(|last| *last < place) {
+            collection.places.push_back(place);
+        } else if collection.places.get(collection.sorted).is_none_or(|first| place < *first)
+            && (effect == Effect::Remove || !collection.removed.is_empty())
+        {
+            // A removal may have replaced a value, or the other way around.
+            collection.insert(place, key, effect);
+        }
+    }
+
+    /// Sorts the latest changes of a collection. Most collections are not read again before these are
+    /// committed. Returns whether it has any changes.
+    pub fn sort(&mut self, id: CollectionId, batches: Batches<'_>) -> bool {
+        let Some(collection) = self.0.get_mut(&id) else { return false };
+        while let Some(&place) = collection.places.get(collection.sorted) {
+            let Operation { key, effect, .. } = batches.operation(place);
+            collection.insert(place, key, effect);
+            collection.sorted += 1;
+        }
+        true
+    }
+
+    /// Keeps the memory of a small table for the next batch.
+    pub fn clear(&mut self) {
+        self.0.clear();
+        self.0.shrink_to(KEPT);
+    }
+
+    /// Adds the changes of a batch that is newer than all others.
+    pub fn add_all(&mut self, number: BatchNumber, batch: &WriteBatch) {
+        for (at, it) in batch.operations().enumerate().filter(|(_, it)| it.keyspace == KEYSPACE) {
+            self.add((number, at), it.key, it.effect);
+        }
+    }
+
+    /// Removes the changes of the oldest batch.
+    pub fn retire(&mut self, number: BatchNumber, batch: &WriteBatch) {
+        for Operation { key, .. } in batch.operations().filter(|it| it.keyspace == KEYSPACE) {
+            let Some(id) = CollectionId::of_element(key) else { continue };
+            let Some(Collection { set, removed, places, sorted, .. }) = self.0.get_mut(&id) else {
+                continue;
+            };
+            if places.back().is_none_or(|(newest, _)| *newest <= number) {
+                self.0.remove(&id);
+                continue;
+            }
+            if places.pop_front_if(|(oldest, _)| *oldest == number).is_some() {
+                *sorted = sorted.saturating_sub(1);
+            }
+            for keys in [set, removed] {
+                if keys.get(key).is_some_and(|change| change.place.0 == number) {
+                    keys.remove(key);
+                }
+            }
+        }
+    }
+
+    pub fn of<'s>(&'s self, state: &'s State, id: CollectionId) -> Option<ChangedRecords<'s>> {
+        self.0.get(&id).map(|collection| ChangedRecords { state, collection })
+    }
+}
+
+/// The uncommitted records of one collection. A range excludes its second key, which must not be
+/// less than the first.
+#[derive(Clone, Copy)]
+pub struct ChangedRecords<'s> {
+    state: &'s State,
+    collection: &'s Collection,
+}
+
+/// The newest change of a record.
+#[derive(Clone, Copy, Debug)]
+pub struct ChangedRecord<'s> {
+    pub key: &'s [u8],
+    /// Empty after a removal.
+    pub value: &'s [u8],
+    pub is_block: bool,
+    /// Number of its elements.
+    pub elements: u64,
+    change: &'s Change,
+}
+
+impl ChangedRecord<'_> {
+    /// Number of elements that the record has in a version of the store. Caches the result of `count`.
+    ///
+    /// # Errors
+    /// That of `count`.
+    pub fn stored<E>(
+        &self,
+        version: u64,
+        count: impl FnOnce() -> Result<u64, E>,
+    ) -> Result<u64, E> {
+        match self.change.stored.get() {
+            Some((known, stored)) if known == version => Ok(stored.into()),
+            _ => count().inspect(|stored| self.change.stored.set(Some((version, *stored as u8)))),
+        }
+    }
+}
+
+impl<'s> ChangedRecords<'s> {
+    #[inline]
+    fn operation(self, place: Place) -> Operation<'s> {
+        Batches(&self.state.in_flight, &self.state.open.batch).operation(place)
+    }
+
+    #[inline]
+    fn record(self, change: &'s Change) -> ChangedRecord<'s> {
+        let Operation { key, effect, .. } = self.operation(change.place);
+        let (value, is_block) = match effect {
+            Effect::Set { value, tag, .. } => (value, tag == ValueTag::BLOCK),
+            Effect::Remove => (&[][..], false),
+        };
+        ChangedRecord { key, value, is_block, elements: elements(effect), change }
+    }
+
+    /// The newest batch that changes the collection.
+    pub fn newest(self) -> Option<BatchId> {
+        self.collection.places.back().map(|(number, _)| self.state.id(*number))
+    }
+
+    pub fn has_removed(self) -> bool {
+        !self.collection.removed.is_empty()
+    }
+
+    pub fn is_removed(self, key: &[u8]) -> bool {
+        self.collection.removed.contains_key(key)
+    }
+
+    /// Whether the record is set or removed.
+    pub fn contains(self, key: &[u8]) -> bool {
+        self.collection.set.contains_key(key) || self.is_removed(key)
+    }
+
+    /// Of the records that are set, the one with the greatest key that is at most `key`.
+    pub fn floor(self, key: &[u8]) -> Option<ChangedRecord<'s>> {
+        let last = self.collection.set.range::<[u8], _>((Unbounded, Included(key))).next_back();
+        last.map(|(_, change)| self.record(change))
+    }
+
+    pub fn set_in(
+        self,
+        range: (&[u8], &[u8]),
+    ) -> impl DoubleEndedIterator<Item = ChangedRecord<'s>> + use<'s> {
+        self.between(&self.collection.set, range)
+    }
+
+    pub fn removed_in(
+        self,
+        range: (&[u8], &[u8]),
+    ) -> impl Iterator<Item = ChangedRecord<'s>> + use<'s> {
+        self.between(&self.collection.removed, range)
+    }
+
+    fn between(
+        self,
+        keys: &'s Keys,
+        (from, to): (&[u8], &[u8]),
+    ) -> impl DoubleEndedIterator<Item = ChangedRecord<'s>> + use<'s> {
+        keys.range::<[u8], _>((Included(from), Excluded(to))).map(move |(_, it)| self.record(it))
+    }
+
+    /// Number of lots for a random choice. Each element of the records has exactly one of them.
+    pub fn lots(self) -> u64 {
+        self.collection.places.len() as u64 * self.collection.widest
+    }
+
+    /// The record with the element that has this lot, and the number of the element in it.
+    pub fn with_lot(self, lot: u64) -> Option<(ChangedRecord<'s>, usize)> {
+        let Collection { set, places, widest, .. } = self.collection;
+        let (place, number) = (*places.get(lot.checked_div(*widest)? as usize)?, lot % widest);
+        let record =
+            self.record(set.get(self.operation(place).key).filter(|it| it.place == place)?);
+        (number < record.elements).then_some((record, number as usize))
+    }
+}

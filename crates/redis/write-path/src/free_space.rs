@@ -1,0 +1,56 @@
+//! Logs when the disk of the store becomes full, and when it has space again.
+
+use std::time::Duration;
+
+use aryavarth::{Fullness, KvStore};
+use aryavarth_base::clock;
+
+/// Interval between checks.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The last logged state.
+#[derive(Debug)]
+pub struct VolumeWatch {
+    logged: Fullness,
+    checked: Duration,
+}
+
+impl Default for VolumeWatch {
+    fn default() -> VolumeWatch {
+        VolumeWatch { logged: Fullness::Ample, checked: Duration::ZERO }
+    }
+}
+
+impl VolumeWatch {
+    /// Logs a change of the free space, if a check is due.
+    pub fn look(&mut self, store: &KvStore) {
+        let now = clock::monotonic();
+        if now.saturating_sub(self.checked) < INTERVAL {
+            return;
+        }
+        self.checked = now;
+        let Ok(space) = store.space() else { return };
+        let fullness = match space.fullness {
+            Fullness::Tight => Fullness::Nearly,
+            fullness => fullness.min(Fullness::Full),
+        };
+        if fullness == self.logged {
+            return;
+        }
+        self.logged = fullness;
+        let (directory, free, reserved) = (store.directory().display(), space.free, space.reserved);
+        match fullness {
+            Fullness::Ample => {
+                tracing::info!(%directory, free, reserved, "disk has free space again");
+            }
+            Fullness::Nearly | Fullness::Tight => tracing::warn!(
+                %directory, free, reserved,
+                "disk nearly full: remove keys, or free space on it; once it is full, only reads and deletes go on"
+            ),
+            Fullness::Full | Fullness::Exhausted | Fullness::Backlogged => tracing::warn!(
+                %directory, free, reserved,
+                "disk full: only reads and deletes go on; remove keys, or free space on it"
+            ),
+        }
+    }
+}

@@ -1,0 +1,356 @@
+//! One write queue for each shard, each with its own log, order and results.
+//!
+//! ```text
+//!           Routing             WriteQueues
+//!  key ─▶ which shard? ─▶ ┌ queue 0: state, watches, outcomes ─▶ its Log
+//!                         │ queue 1: state, watches, outcomes ─▶ its Log
+//!                         └ …
+//!
+//!  replies of a connection:    a: queue 0, batch 7 │ b: queue 1, batch 3 │ c: queue 0, batch 8
+//!                              each waits for its own batch, and for the replies before it
+//! ```
+//!
+//! A single server has one queue. In a cluster, shards do not wait for each other's majorities, and
+//! workers that write to different shards do not contend for one lock.
+//!
+//! # Invariants
+//! - A key belongs to one queue until its shard is split. All keys of a command or a transaction
+//!   belong to the same queue, so that their writes are in one batch.
+//! - Batch numbers of different queues are unrelated.
+//! - A thread locks one queue at a time, so there are no deadlocks. [`QueueGuard`] ensures this.
+//! - A command on all keys locks one queue after the other, in ascending order. Only the holder
+//!   of a [write lock](aryavarth_keyspace::write_lock) sees all of them at the same moment.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use aryavarth::Reader;
+use aryavarth_node::LocalShards;
+use aryavarth_topology::{ShardCount, ShardId, ShardMap, Slot};
+use parking_lot::MutexGuard;
+
+use super::{BatchNumber, Log, Observed, State, WriteQueue};
+
+/// The number of a write queue, from 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct QueueId(u16);
+
+impl QueueId {
+    /// The only queue of a single server.
+    pub const FIRST: QueueId = QueueId(0);
+
+    #[inline]
+    pub fn of(shard: ShardId) -> QueueId {
+        QueueId(shard.0 - 1)
+    }
+
+    #[inline]
+    pub fn shard(self) -> ShardId {
+        ShardId(self.0 + 1)
+    }
+
+    #[inline]
+    pub fn index(self) -> usize {
+        usize::from(self.0)
+    }
+}
+
+/// A batch of a write queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BatchId {
+    pub queue_id: QueueId,
+    pub number: BatchNumber,
+}
+
+const _: () = assert!(size_of::<BatchId>() <= 16, "it is copied on every write");
+
+impl BatchId {
+    /// The later of two batches of the same queue. Once it has completed, both have.
+    #[inline]
+    pub fn later(self, other: BatchId) -> BatchId {
+        debug_assert_eq!(self.queue_id, other.queue_id, "a command is in one queue");
+        if other.number > self.number { other } else { self }
+    }
+}
+
+/// Queues in ascending order.
+#[derive(Clone, Debug)]
+pub struct QueueIds(std::ops::Range<u16>);
+
+impl QueueIds {
+    pub fn only(queue_id: QueueId) -> QueueIds {
+        QueueIds(queue_id.0..queue_id.0 + 1)
+    }
+}
+
+impl Iterator for QueueIds {
+    type Item = QueueId;
+
+    #[inline]
+    fn next(&mut self) -> Option<QueueId> {
+        self.0.next().map(QueueId)
+    }
+}
+
+impl DoubleEndedIterator for QueueIds {
+    fn next_back(&mut self) -> Option<QueueId> {
+        self.0.next_back().map(QueueId)
+    }
+}
+
+/// How to find the queue of a key.
+#[derive(Clone, Debug)]
+pub enum Routing {
+    /// There is only one queue.
+    One,
+    /// Each shard of a cluster has a queue, and a key's slot determines its shard. Until the number
+    /// of shards is known, only the first queue is used.
+    Slots(Arc<LocalShards>),
+    /// A replicated server uses only the queue of the first shard.
+    FirstShard,
+    /// By the first byte of the key, for tests with several queues.
+    #[cfg(any(test, feature = "simulation"))]
+    FirstByte { count: u16 },
+}
+
+impl Routing {
+    fn count(&self) -> u16 {
+        match self {
+            Routing::One | Routing::FirstShard => 1,
+            Routing::Slots(shards) => shards.slots().most().map_or(1, ShardCount::get),
+            #[cfg(any(test, feature = "simulation"))]
+            Routing::FirstByte { count } => *count,
+        }
+    }
+
+    /// The maximum number of queues, now or later.
+    fn most(&self) -> u16 {
+        match self {
+            Routing::Slots(_) | Routing::FirstShard => ShardCount::MAX.get(),
+            fixed => fixed.count(),
+        }
+    }
+
+    /// The queue of the key that `key` returns, or the first queue. Does not call `key` if there is
+    /// only one queue.
+    #[inline]
+    fn queue_by<'k>(&self, key: impl FnOnce() -> Option<&'k [u8]>) -> QueueId {
+        match self {
+            Routing::One | Routing::FirstShard => {
+                let _ = key;
+                QueueId::FIRST
+            }
+            Routing::Slots(shards) => {
+                let shard = key().and_then(|key| shards.slots().shard_of(Slot::of(key)));
+                shard.map_or(QueueId::FIRST, QueueId::of)
+            }
+            #[cfg(any(test, feature = "simulation"))]
+            Routing::FirstByte { count } => {
+                let first = key().and_then(|key| key.first().copied());
+                first.map_or(QueueId::FIRST, |byte| QueueId(u16::from(byte) % count))
+            }
+        }
+    }
+}
+
+/// All write queues. A clone refers to the same queues.
+#[derive(Clone)]
+pub struct WriteQueues {
+    routing: Routing,
+    all: Arc<[WriteQueue]>,
+    observed: Arc<Observed>,
+}
+
+impl WriteQueues {
+    /// Creates a queue for each log, as many as there may ever be.
+    ///
+    /// # Panics
+    /// If the number of logs is wrong.
+    pub fn new(routing: Routing, logs: impl IntoIterator<Item = Arc<dyn Log>>) -> WriteQueues {
+        let queue_ids = QueueIds(0..routing.most());
+        let mut logs = logs.into_iter();
+        let mut all = Vec::with_capacity(usize::from(routing.most()));
+        let observed = Arc::new(Observed::default());
+        for queue_id in queue_ids {
+            let log = logs.next().expect("each queue has a log");
+            all.push(WriteQueue::new(queue_id, log, Arc::clone(&observed)));
+        }
+        assert!(logs.next().is_none(), "each log has a queue");
+        WriteQueues { routing, all: all.into(), observed }
+    }
+
+    /// The observers of committed writes.
+    pub fn observed(&self) -> &Arc<Observed> {
+        &self.observed
+    }
+
+    #[inline]
+    pub fn of(&self, queue_id: QueueId) -> &WriteQueue {
+        &self.all[queue_id.index()]
+    }
+
+    #[inline]
+    pub fn queue_of(&self, key: &[u8]) -> QueueId {
+        self.routing.queue_by(|| Some(key))
+    }
+
+    /// The queue of the key that `key` returns, or the first queue. Does not call `key` if there is
+    /// only one queue.
+    #[inline]
+    pub fn queue_by<'k>(&self, key: impl FnOnce() -> Option<&'k [u8]>) -> QueueId {
+        self.routing.queue_by(key)
+    }
+
+    pub fn queue_ids(&self) -> QueueIds {
+        QueueIds(0..self.routing.count())
+    }
+
+    /// The queues of the shards that exist now. Periodic work need not visit the others.
+    pub fn in_use(&self) -> Vec<QueueId> {
+        match &self.routing {
+            Routing::Slots(shards) => shards
+                .slots()
+                .map()
+                .into_iter()
+                .flat_map(ShardMap::shards)
+                .map(QueueId::of)
+                .collect(),
+            _ => self.queue_ids().collect(),
+        }
+    }
+
+    #[inline]
+    pub fn are_several(&self) -> bool {
+        self.all.len() > 1 && !matches!(self.routing, Routing::FirstShard)
+    }
+
+    /// Whether a batch was committed or has failed.
+    pub fn is_complete(&self, batch: BatchId) -> bool {
+        self.of(batch.queue_id).outcomes().completed() >= batch.number
+    }
+
+    pub fn has_failed(&self, batch: BatchId) -> bool {
+        self.of(batch.queue_id).outcomes().failure(batch.number).is_some()
+    }
+
+    /// Waits until a batch [is complete](WriteQueues::is_complete).
+    pub async fn completion(&self, batch: BatchId) {
+        self.of(batch.queue_id).outcomes().wait_for(batch.number).await;
+    }
+
+    /// Blocks the thread until `is_done`, which is called with the queue locked.
+    pub fn block_until(&self, queue_id: QueueId, mut is_done: impl FnMut() -> bool) {
+        drop(self.of(queue_id).lock_when(|_| is_done()));
+    }
+
+    /// Proposes the open batches of all queues.
+    pub fn flush(&self) {
+        self.queue_ids().for_each(|queue_id| self.of(queue_id).flush());
+    }
+
+    /// Flushes the queues in `touched`, and empties that set. A long proposal flushes its queue itself.
+    #[inline]
+    pub fn flush_touched(&self, touched: &TouchedQueues) {
+        for word in set_bits(touched.used_words.take()) {
+            for bit in set_bits(touched.words[word].take()) {
+                let queue = &self.all[word * TouchedQueues::BITS + bit];
+                if !queue.has_long_proposal() {
+                    queue.flush();
+                }
+            }
+        }
+    }
+}
+
+/// The queues on whose batches the replies of a worker's round depend. These include all queues
+/// that the round wrote to.
+#[derive(Debug, Default)]
+pub struct TouchedQueues {
+    /// A bit for each queue.
+    words: [Cell<u64>; ShardCount::MAX.get() as usize / TouchedQueues::BITS],
+    /// A bit for each word that is not 0.
+    used_words: Cell<u64>,
+}
+
+impl TouchedQueues {
+    const BITS: usize = u64::BITS as usize;
+
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.used_words.get() == 0
+    }
+
+    #[inline]
+    pub fn add(&self, queue_id: QueueId) {
+        let (word, bit) = (queue_id.index() / Self::BITS, queue_id.index() % Self::BITS);
+        self.words[word].set(self.words[word].get() | 1 << bit);
+        self.used_words.set(self.used_words.get() | 1 << word);
+    }
+}
+
+#[inline]
+fn set_bits(mut bits: u64) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let lowest = bits.trailing_zeros() as usize;
+        bits &= bits.checked_sub(1)?;
+        Some(lowest)
+    })
+}
+
+/// Locks one queue at a time: locking another one releases the first.
+///
+/// This makes deadlocks impossible. It is also why a transaction stays with its queue: others could
+/// write to a released queue before the transaction ends.
+pub struct QueueGuard<'p> {
+    write_queues: &'p WriteQueues,
+    locked: Option<MutexGuard<'p, State>>,
+}
+
+impl<'p> QueueGuard<'p> {
+    pub fn new(write_queues: &'p WriteQueues) -> QueueGuard<'p> {
+        QueueGuard { write_queues, locked: None }
+    }
+
+    /// Holds a private copy of a queue, whose effects stay in its open batch.
+    pub fn holding(write_queues: &'p WriteQueues, private: &'p WriteQueue) -> QueueGuard<'p> {
+        QueueGuard { write_queues, locked: Some(private.lock()) }
+    }
+
+    /// Locks a queue until another one is asked for.
+    #[inline]
+    pub fn lock(&mut self, queue_id: QueueId) -> &mut State {
+        self.lock_by(queue_id, WriteQueue::lock)
+    }
+
+    /// As [`lock`](QueueGuard::lock), but interrupts `reader` while it waits. On a full disk, the
+    /// holder of the queue waits until all readers have left.
+    #[inline]
+    pub fn lock_as_reader(&mut self, queue_id: QueueId, reader: &mut Reader<'_>) -> &mut State {
+        self.lock_by(queue_id, |queue| {
+            queue.try_lock().unwrap_or_else(|| reader.interrupted(|| queue.lock()))
+        })
+    }
+
+    #[inline]
+    fn lock_by(
+        &mut self,
+        queue_id: QueueId,
+        lock: impl FnOnce(&'p WriteQueue) -> MutexGuard<'p, State>,
+    ) -> &mut State {
+        if self.locked.as_ref().is_some_and(|state| state.queue_id() != queue_id) {
+            // Released before waiting for the other one.
+            self.locked = None;
+        }
+        self.locked.get_or_insert_with(|| lock(self.write_queues.of(queue_id)))
+    }
+
+    /// The locked queue, if any.
+    #[inline]
+    pub fn locked(&mut self) -> Option<&mut State> {
+        self.locked.as_deref_mut()
+    }
+
+    pub fn release(&mut self) {
+        self.locked = None;
+    }
+}

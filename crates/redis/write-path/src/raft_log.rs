@@ -1,0 +1,360 @@
+//! The Raft log of a shard. A batch is committed when a majority has it on disk and it is applied
+//! here.
+//!
+//! ```text
+//!  propose ─▶ group ─▶ majority ─▶ applied ─┐ results of all queues, nearly in order
+//!  refused ─────────────────────────────────┤
+//!                                          ▼
+//!                                     CompletionTask ─▶ each queue in order ─▶ wake the workers once
+//! ```
+//!
+//! A few batches are in flight at once. Later writes are gathered, and proposed as one batch when
+//! it is as large as the last one, or when that one has completed. So the busier a shard is, the
+//! more commands share a log entry. The task also flushes queues that have waited long enough for
+//! more writes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use aryavarth::{Claim, Fullness, WriteBatch};
+use aryavarth_base::clock;
+use aryavarth_node::LocalShards;
+use aryavarth_replication::{Backpressure, Basis, Group, in_place};
+use aryavarth_topology::{CHANGES, Slot};
+use tokio::sync::mpsc;
+
+use super::{
+    Accepted, BatchError, BatchId, BatchNumber, Log, Order, Proposed, QueueId, WriteQueues,
+};
+use crate::metrics::LogMetrics;
+
+/// Maximum number of batches of one queue in flight.
+const WINDOW: usize = 2;
+/// Maximum number of results taken at once.
+const TAKEN_AT_ONCE: usize = 1024;
+
+/// Maximum number of effects that are completed before other tasks of the thread continue.
+const COMPLETED_INLINE: usize = 4096;
+
+/// Typical size of a record besides its key and its value, in bytes.
+const RECORD_OVERHEAD: u64 = 32;
+/// Size of an entry, in bytes, up to which it fits into the margin of [`Group::reserved_room`].
+const SMALL_ENTRY: u64 = 32 << 10;
+
+/// The result of a batch.
+struct Completion {
+    batch: BatchId,
+    /// Number of its effects.
+    effects: usize,
+    outcome: Result<(), BatchError>,
+}
+
+/// Sends results to the [`CompletionTask`].
+#[derive(Clone)]
+pub struct CompletionSender {
+    results: mpsc::UnboundedSender<Completion>,
+    /// Bytes of the large entries of all shards that were accepted on a full disk and have no result yet.
+    reserved: Arc<AtomicU64>,
+}
+
+impl CompletionSender {
+    /// Has no effect once the task has ended: then no reply waits for the result.
+    fn send(&self, batch: BatchId, effects: usize, outcome: Result<(), BatchError>) {
+        let _ = self.results.send(Completion { batch, effects, outcome });
+    }
+}
+
+/// The Raft log of a shard.
+pub struct RaftLog {
+    queue_id: QueueId,
+    shards: Arc<LocalShards>,
+    completions: CompletionSender,
+    metrics: Arc<LogMetrics>,
+}
+
+impl RaftLog {
+    pub fn new(
+        queue_id: QueueId,
+        shards: Arc<LocalShards>,
+        completions: CompletionSender,
+        metrics: Arc<LogMetrics>,
+    ) -> RaftLog {
+        RaftLog { queue_id, shards, completions, metrics }
+    }
+
+    fn id(&self, number: BatchNumber) -> BatchId {
+        BatchId { queue_id: self.queue_id, number }
+    }
+
+    fn has_own_keys(&self, batch: &WriteBatch) -> bool {
+        let slots = self.shards.slots();
+        let of_slots = batch.operations().filter(|it| it.keyspace != CHANGES.number);
+        let mut keys = of_slots.map(|operation| operation.key);
+        keys.all(|key| slots.shard_of(Slot::of(key)) == Some(self.queue_id.shard()))
+    }
+}
+
+/// The part of the reserve that an entry may need until it is appended. Dropping this releases it.
+struct Reservation {
+    total: Arc<AtomicU64>,
+    bytes: u64,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// Checks that the replicas have disk space for a batch. The leader must decide this before it creates
+/// an entry, because a replica that cannot append an entry stops. `total` counts the large entries that
+/// were accepted before, and that the disk may not show yet.
+fn reserve_space(
+    group: &Group,
+    Proposed { batch, fullness, .. }: &Proposed,
+    total: &Arc<AtomicU64>,
+) -> Result<Option<Reservation>, BatchError> {
+    if *fullness < Fullness::Tight {
+        return Ok(None);
+    }
+    let claim = batch.claim();
+    if claim == Claim::Growth || (claim == Claim::Update && *fullness == Fullness::Exhausted) {
+        return Err(BatchError::DiskFull);
+    }
+    let mut bytes = batch.bytes() + batch.len() as u64 * RECORD_OVERHEAD;
+    // While compaction copies records, the room is briefly smaller. An append then waits for it.
+    if bytes <= SMALL_ENTRY && *fullness != Fullness::Exhausted {
+        return Ok(None);
+    }
+    let mut reservation = None;
+    if bytes > SMALL_ENTRY {
+        reservation = Some(Reservation { total: Arc::clone(total), bytes });
+        bytes += total.fetch_add(bytes, Ordering::Relaxed);
+    }
+    if bytes <= group.reserved_room(claim) { Ok(reservation) } else { Err(BatchError::DiskFull) }
+}
+
+impl Log for RaftLog {
+    fn propose(&self, proposed: &Arc<Proposed>) -> Result<Accepted, BatchError> {
+        let local = self.shards.of(self.queue_id.shard());
+        // The shard may have been split since the command was evaluated.
+        if local.is_barred() || !self.has_own_keys(&proposed.batch) {
+            return Err(BatchError::NotLed);
+        }
+        aryavarth::check_effects(&proposed.batch)?;
+        let group = local.group().ok_or(BatchError::NotLed)?;
+        let reservation = reserve_space(&group, proposed, &self.completions.reserved)?;
+        group.check(&proposed.batch)?;
+        self.metrics.batch(&proposed.batch);
+        let (id, completions) = (self.id(proposed.number), self.completions.clone());
+        let effects = proposed.batch.len();
+        let done = move |outcome: Result<_, aryavarth_replication::Error>| {
+            drop(reservation);
+            completions.send(id, effects, outcome.map(drop).map_err(BatchError::from));
+        };
+        group.propose_then(Arc::clone(&proposed.batch), Basis::Chain(proposed.chain), done);
+        Ok(Accepted::InFlight)
+    }
+
+    fn complete_after(&self, number: BatchNumber) {
+        self.completions.send(self.id(number), 0, Ok(()));
+    }
+
+    fn fullness(&self) -> Fullness {
+        let group = self.shards.of(self.queue_id.shard()).group();
+        group.map_or(Fullness::Ample, |group| group.fullness())
+    }
+
+    fn order(&self) -> Order {
+        Order::WithoutGaps
+    }
+
+    fn backpressure(&self) -> Option<Backpressure> {
+        self.shards.of(self.queue_id.shard()).group()?.backpressure()
+    }
+
+    fn window(&self) -> Option<usize> {
+        Some(WINDOW)
+    }
+}
+
+/// Completes the batches of all queues, each queue in order.
+pub struct CompletionTask {
+    incoming: mpsc::UnboundedReceiver<Completion>,
+    queues: BTreeMap<usize, PendingResults>,
+}
+
+/// Results of a queue that wait for earlier batches.
+struct PendingResults {
+    queue_id: QueueId,
+    next: BatchNumber,
+    early: BTreeMap<BatchNumber, Result<(), BatchError>>,
+    /// Until when the queue waits for more writes, by the monotonic clock.
+    gathers_until: Option<Duration>,
+}
+
+impl PendingResults {
+    /// Completes the next batches. Returns the last of them.
+    fn advance(&mut self, write_queues: &WriteQueues) -> Option<BatchNumber> {
+        let mut last = None;
+        while let Some(outcome) = self.early.remove(&self.next) {
+            if let Err(error) = outcome {
+                write_queues.of(self.queue_id).refused(self.next, error);
+            }
+            last = Some(self.next);
+            self.next = self.next.next();
+        }
+        last
+    }
+}
+
+impl CompletionTask {
+    /// Also returns the sender for results.
+    pub fn new() -> (CompletionTask, CompletionSender) {
+        let (sender, incoming) = mpsc::unbounded_channel();
+        (
+            CompletionTask { incoming, queues: BTreeMap::new() },
+            CompletionSender { results: sender, reserved: Arc::default() },
+        )
+    }
+
+    /// Runs until all senders are gone.
+    pub async fn run(mut self, write_queues: WriteQueues, wake: impl Fn() + Send) {
+        let mut taken = Vec::new();
+        loop {
+            let next = self.queues.values().filter_map(|pending| pending.gathers_until).min();
+            let count = tokio::select! {
+                biased;
+                count = self.incoming.recv_many(&mut taken, TAKEN_AT_ONCE) => count,
+                () = sleep_until(next), if next.is_some() => {
+                    self.flush_gathered(&write_queues);
+                    continue;
+                }
+            };
+            if count == 0 {
+                return;
+            }
+            match taken.iter().map(|it| it.effects).sum() {
+                ..=COMPLETED_INLINE => self.complete(&mut taken, &write_queues),
+                _ => in_place(|| self.complete(&mut taken, &write_queues)),
+            }
+            wake();
+        }
+    }
+
+    fn complete(&mut self, taken: &mut Vec<Completion>, write_queues: &WriteQueues) {
+        for Completion { batch, outcome, .. } in taken.drain(..) {
+            let pending =
+                self.queues.entry(batch.queue_id.index()).or_insert_with(|| PendingResults {
+                    queue_id: batch.queue_id,
+                    next: BatchNumber::FIRST,
+                    early: BTreeMap::new(),
+                    gathers_until: None,
+                });
+            pending.early.insert(batch.number, outcome);
+        }
+        for pending in self.queues.values_mut().filter(|pending| !pending.early.is_empty()) {
+            let Some(last) = pending.advance(write_queues) else { continue };
+            pending.gathers_until = write_queues.of(pending.queue_id).completed(last);
+        }
+    }
+
+    /// Flushes the queues that have waited long enough for more writes.
+    fn flush_gathered(&mut self, write_queues: &WriteQueues) {
+        let now = clock::monotonic();
+        for pending in self.queues.values_mut() {
+            if pending.gathers_until.take_if(|until| *until <= now).is_some() {
+                write_queues.of(pending.queue_id).flush();
+            }
+        }
+    }
+}
+
+async fn sleep_until(moment: Option<Duration>) {
+    let wait = moment.unwrap_or_default().saturating_sub(clock::monotonic());
+    tokio::time::sleep(wait).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicBool;
+
+    use aryavarth::{Effect, KeyspaceNumber};
+
+    use super::*;
+    use crate::Routing;
+
+    /// A log that refuses all batches while `refuses` is set.
+    struct Fickle {
+        completions: CompletionSender,
+        refuses: Arc<AtomicBool>,
+    }
+
+    impl Log for Fickle {
+        fn propose(&self, proposed: &Arc<Proposed>) -> Result<Accepted, BatchError> {
+            if self.refuses.load(Ordering::SeqCst) {
+                return Err(BatchError::NotLed);
+            }
+            let batch = BatchId { queue_id: QueueId::FIRST, number: proposed.number };
+            self.completions.send(batch, 1, Ok(()));
+            Ok(Accepted::InFlight)
+        }
+
+        fn complete_after(&self, number: BatchNumber) {
+            self.completions.send(BatchId { queue_id: QueueId::FIRST, number }, 0, Ok(()));
+        }
+
+        fn order(&self) -> Order {
+            Order::WithoutGaps
+        }
+    }
+
+    #[test]
+    fn a_batch_that_was_refused_while_nothing_was_in_flight_holds_up_none_after_it() {
+        let (completion_task, completions) = CompletionTask::new();
+        let refuses = Arc::new(AtomicBool::new(true));
+        let log = Fickle { completions, refuses: Arc::clone(&refuses) };
+        let write_queues = WriteQueues::new(Routing::One, [Arc::new(log) as Arc<dyn Log>]);
+        let queue = write_queues.of(QueueId::FIRST);
+        for refused in [true, false] {
+            refuses.store(refused, Ordering::SeqCst);
+            let mut state = queue.lock();
+            state.stage(KeyspaceNumber::DEFAULT, b"key", Effect::Remove);
+            state.flush();
+        }
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        let completing = completion_task.run(write_queues.clone(), || ());
+        let timeout = std::time::Duration::from_millis(10);
+        // The task does not end by itself, as the log could send more results.
+        let ended = runtime.block_on(async { tokio::time::timeout(timeout, completing).await });
+        assert!(ended.is_err());
+        assert_eq!(queue.outcomes().completed(), BatchNumber(2));
+        assert_eq!(queue.outcomes().failure(BatchNumber(1)), Some(BatchError::NotLed));
+        assert_eq!(queue.outcomes().failure(BatchNumber(2)), None);
+        assert!(queue.lock().is_quiet());
+    }
+
+    #[test]
+    fn other_tasks_continue_while_a_completion_waits_for_a_locked_queue() {
+        let (completion_task, completions) = CompletionTask::new();
+        let log = Fickle { completions, refuses: Arc::default() };
+        let write_queues = WriteQueues::new(Routing::One, [Arc::new(log) as Arc<dyn Log>]);
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).enable_time().build().unwrap();
+        let mut transaction = write_queues.of(QueueId::FIRST).lock();
+        transaction.stage(KeyspaceNumber::DEFAULT, b"key", Effect::Remove);
+        transaction.flush();
+
+        // The only thread takes the tasks in this order.
+        runtime.spawn(completion_task.run(write_queues.clone(), || ()));
+        let (heartbeat, received) = std::sync::mpsc::channel();
+        runtime.spawn(async move { heartbeat.send(()) });
+        received.recv_timeout(Duration::from_secs(60)).unwrap();
+
+        drop(transaction);
+        let batch = BatchId { queue_id: QueueId::FIRST, number: BatchNumber::FIRST };
+        runtime.block_on(write_queues.completion(batch));
+    }
+}

@@ -1,0 +1,95 @@
+//! The thread that builds indexes, and keeps them current.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth::Keyspace;
+use aryavarth_base::clock;
+use aryavarth_keyspace::Data;
+use aryavarth_query::SearchError;
+use aryavarth_settings::Switch;
+use aryavarth_topology::Database;
+
+use crate::Definition;
+use crate::error::Result;
+use crate::indexer::Indexer;
+use crate::moment::{Moment, Uncommitted};
+use crate::supervisor::Supervisor;
+use crate::upkeep::Upkeep;
+
+/// Interval between checks for changed keys and definitions. A search does not wait for it.
+const INTERVAL: Duration = Duration::from_millis(100);
+
+/// Works until the server stops. `definitions` returns the current ones, or `None` if they cannot be read.
+pub fn keep_current(
+    data: &Data,
+    indexer: &Indexer,
+    definitions: impl Fn() -> Option<Vec<Arc<Definition>>>,
+) {
+    let (mut upkeep, mut next_check) = (Upkeep::default(), Duration::ZERO);
+    let background = Background { data, uncommitted: &Uncommitted::default() };
+    if is_indexing(data) {
+        indexer.resume();
+    } else {
+        tracing::warn!("search indexing is off");
+        indexer.discard_files();
+    }
+    while !data.shutdown().is_requested() {
+        let now = clock::monotonic();
+        if now >= next_check {
+            next_check = now + INTERVAL;
+            if is_indexing(data)
+                && let Some(all) = definitions()
+            {
+                upkeep.follow(indexer, all.iter().map(Arc::as_ref), background.memory_limit(), now);
+            }
+        }
+        if !upkeep.work(indexer, &background, now) {
+            data.shutdown().is_requested_within(INTERVAL);
+        }
+    }
+    upkeep.end(indexer, data);
+}
+
+/// Whether this node builds indexes.
+pub(crate) fn is_indexing(data: &Data) -> bool {
+    data.config().current().search_indexing == Switch::Yes
+}
+
+/// Reads database 0 as it is now.
+pub(crate) struct Background<'m> {
+    pub data: &'m Data,
+    pub uncommitted: &'m Uncommitted,
+}
+
+impl<'m> Supervisor<'m> for Background<'m> {
+    fn data(&self) -> &Data {
+        self.data
+    }
+
+    fn keyspace(&self) -> &'m Keyspace {
+        self.data.databases().keyspace(Database::FIRST)
+    }
+
+    fn moment(&self) -> Result<Moment<'m>> {
+        Ok(Moment {
+            snapshot: self.data.snapshot()?,
+            keyspace: self.keyspace(),
+            elements: self.data.databases().elements(),
+            now: self.data.now(),
+            uncommitted: self.uncommitted,
+        })
+    }
+
+    fn check(&self) -> Result<()> {
+        if self.data.shutdown().is_requested() { Err(SearchError::Timeout.into()) } else { Ok(()) }
+    }
+
+    fn memory_limit(&self) -> usize {
+        let bytes = match self.data.config().current().search_max_memory.0 {
+            0 => self.data.memory().usable() / 2,
+            bytes => bytes,
+        };
+        usize::try_from(bytes).unwrap_or(usize::MAX)
+    }
+}

@@ -1,0 +1,353 @@
+//! One command's way to an index: its moment, its memory and its time.
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use aryavarth::{Keyspace, Misses, Waiting};
+use aryavarth_base::clock;
+use aryavarth_base::containment::{contain, uncontained};
+use aryavarth_base::heap::exempt;
+use aryavarth_keyspace::error::{CommandError, CommandResult, LOADING, LOST, NO_MEMORY_TEXT};
+use aryavarth_keyspace::handles::access::ReadClock;
+use aryavarth_keyspace::handles::all_keys::Led;
+use aryavarth_keyspace::memory::Metered;
+use aryavarth_keyspace::write_lock::lock_records;
+use aryavarth_keyspace::{ClientFlags, Data, Sender};
+use aryavarth_query::{CHECK_INTERVAL, Content, Host, Memory, Part, SearchError, Wanted};
+use aryavarth_resp::Args;
+use aryavarth_search_index::Index;
+use aryavarth_topology::{ShardSlots, Slot};
+use aryavarth_write_path::{BatchId, QueueId};
+
+use crate::Definition;
+use crate::background::{Background, is_indexing};
+use crate::error::IndexerError;
+use crate::indexer::Indexer;
+use crate::key_scan::scan_keys;
+use crate::live::LiveIndex;
+use crate::moment::{Moment, Uncommitted};
+use crate::supervisor::Supervisor;
+
+/// What a command on another thread needs of its connection.
+pub struct Call {
+    pub client: Arc<ClientFlags>,
+    pub sender: Sender,
+    pub clock: ReadClock,
+    /// The writes of the connection that are in flight.
+    pub earlier: Vec<BatchId>,
+    pub uncommitted: Uncommitted,
+    /// The shard of a replicated server, unless its records are locked already.
+    pub shard: Option<QueueId>,
+    /// Set while a replacement of all data is half done. `None` for the commands that load data.
+    pub is_loading: Option<Arc<AtomicBool>>,
+    pub began: Duration,
+    /// Whether other commands wait for the keys or the thread of the call.
+    pub delays_others: Box<dyn Fn() -> bool + Send + Sync>,
+    /// The start of the enclosing transaction or script, or `began` if there is none.
+    pub delays_since: Duration,
+}
+
+impl Call {
+    /// Waits for the earlier writes of the connection. `timeout` is in milliseconds; 0 for none.
+    /// A call that delays others also ends after `search-timeout`, regardless of `timeout`.
+    pub fn begin<'c>(&'c self, data: &'c Data, timeout: u64) -> Result<Running<'c>, CommandError> {
+        data.await_all(&self.earlier)?;
+        Ok(Running {
+            call: self,
+            shards: self.shard.into_iter().collect(),
+            background: Background { data, uncommitted: &self.uncommitted },
+            deadline: after(self.began, timeout),
+            deadline_if_awaited: after(
+                self.delays_since,
+                data.config().current().search_timeout.0.unsigned_abs(),
+            ),
+            memory: Some(RefCell::new(data.metered(self.sender))),
+            spent: Cell::new(0),
+            refusal: OnceCell::new(),
+            is_lost: Cell::new(false),
+            failed_read: Cell::new(None),
+        })
+    }
+}
+
+/// `None` if `millis` is 0.
+fn after(start: Duration, millis: u64) -> Option<Duration> {
+    start.checked_add(Duration::from_millis(millis)).filter(|_| millis > 0)
+}
+
+/// A call on its thread. What the thread allocates counts as memory of clients until this is dropped.
+pub struct Running<'c> {
+    call: &'c Call,
+    /// The shards whose records are locked for each snapshot.
+    shards: Vec<QueueId>,
+    background: Background<'c>,
+    deadline: Option<Duration>,
+    /// Applies while other commands wait for the call.
+    deadline_if_awaited: Option<Duration>,
+    memory: Option<RefCell<Metered<'c>>>,
+    /// Units of work since the last check of the time.
+    spent: Cell<usize>,
+    /// Why the work must end: it lacks memory or time.
+    refusal: OnceCell<SearchError>,
+    /// Whether the replica could not be read, as while it receives a snapshot.
+    is_lost: Cell<bool>,
+    /// Why a document could not be read. The search passes on only the text of that error.
+    failed_read: Cell<Option<IndexerError>>,
+}
+
+impl Running<'_> {
+    /// For a call that reads these shards of a cluster.
+    pub fn of_shards(self, shards: Vec<QueueId>) -> Self {
+        Running { shards, ..self }
+    }
+
+    /// Replaces the timeout of [`Call::begin`].
+    pub fn with_timeout(self, timeout: u64) -> Self {
+        Running { deadline: after(self.call.began, timeout), ..self }
+    }
+
+    /// For work that only a shutdown or its client may end, and whose memory other threads free.
+    pub fn without_limits(self) -> Self {
+        Running { deadline: None, deadline_if_awaited: None, memory: None, ..self }
+    }
+
+    /// Calls `search` with an index that has all acknowledged writes. A panic in it is an error. If the index
+    /// proves to be corrupt, `search` is called again after the rebuild.
+    pub fn read<R>(
+        &self,
+        indexer: &Indexer,
+        definition: &Definition,
+        search: impl Fn(&Index, &dyn Host) -> aryavarth_search_index::Result<R>,
+    ) -> Result<R, CommandError> {
+        self.search(&*self.live(indexer, definition)?, search).map_err(|it| self.explain(it))
+    }
+
+    /// The keys that searches can find. If the index is empty for lack of memory, a scan finds them.
+    pub fn keys(
+        &self,
+        indexer: &Indexer,
+        definition: &Definition,
+        part: Part<'_>,
+    ) -> Result<Vec<Vec<u8>>, CommandError> {
+        let live = self.live(indexer, definition)?;
+        match self.search(&live, |index, host| index.keys(part, host)) {
+            Ok(keys) => Ok(keys),
+            Err(IndexerError::TooLarge { .. } | IndexerError::Failed) => {
+                scan_keys(&live, part, self, &self.host()).map_err(|it| self.explain(it))
+            }
+            Err(error) => Err(self.explain(error)),
+        }
+    }
+
+    /// The memory of an index has its own limit, also while a call builds or updates it.
+    fn live(
+        &self,
+        indexer: &Indexer,
+        definition: &Definition,
+    ) -> Result<Arc<LiveIndex>, CommandError> {
+        match is_indexing(self.data()) {
+            true => Ok(exempt(|| indexer.index(definition))),
+            false => Err(command_error(IndexerError::SwitchedOff)),
+        }
+    }
+
+    fn explain(&self, error: IndexerError) -> CommandError {
+        if self.is_lost.get() { LOST } else { command_error(error) }
+    }
+
+    fn search<R>(
+        &self,
+        live: &LiveIndex,
+        search: impl Fn(&Index, &dyn Host) -> aryavarth_search_index::Result<R>,
+    ) -> crate::Result<R> {
+        loop {
+            let reading = exempt(|| live.read(self))?;
+            let host = Documents { running: self, moment: Some((&reading.moment, live)) };
+            let name = live.name.escape_ascii();
+            let found =
+                contain(format_args!("search in {name}"), || search(reading.index(), &host));
+            // Corrupt bytes may have caused a panic.
+            if reading.index().corruption().is_none()
+                && (found.is_ok() || reading.index().verify().is_ok())
+            {
+                // A refusal may have looked like a missing value.
+                let found = self.refusal.get().map_or(found?, |it| Err(it.clone().into()));
+                return found.map_err(|it| self.failed_read.take().unwrap_or(it.into()));
+            }
+        }
+    }
+
+    /// For work on results, which reads no documents.
+    pub fn host(&self) -> impl Host {
+        Documents { running: self, moment: None }
+    }
+}
+
+/// The text of the error has its code, if Redis gives it one.
+pub fn command_error(error: impl Into<IndexerError>) -> CommandError {
+    match error.into() {
+        IndexerError::Store(error) => error.into(),
+        error @ (IndexerError::Building { .. }
+        | IndexerError::TooLarge { .. }
+        | IndexerError::Panicked(_)
+        | IndexerError::Failed
+        | IndexerError::SwitchedOff
+        | IndexerError::Files(_)
+        | IndexerError::Search(
+            SearchError::Limit { .. } | SearchError::Timeout | SearchError::Host(_),
+        )) => CommandError::Limit(error.to_string().into()),
+        IndexerError::Search(error) => CommandError::new(error.to_string()),
+    }
+}
+
+fn no_memory() -> SearchError {
+    SearchError::Host(NO_MEMORY_TEXT.to_owned())
+}
+
+impl<'c> Supervisor<'c> for Running<'c> {
+    fn data(&self) -> &Data {
+        self.background.data()
+    }
+
+    fn keyspace(&self) -> &'c Keyspace {
+        self.background.keyspace()
+    }
+
+    fn moment(&self) -> crate::Result<Moment<'c>> {
+        let data = self.background.data;
+        // Long entries of a replicated log are applied in several steps.
+        let locks = self.shards.iter().map(|shard| lock_records(data.cluster(), *shard));
+        let _locks = locks.collect::<Result<Vec<_>, _>>().map_err(|error| {
+            self.is_lost.set(true);
+            SearchError::Host(error.to_string())
+        })?;
+        let mut moment = self.background.moment()?;
+        if self.call.is_loading.as_ref().is_some_and(|it| it.load(Ordering::Relaxed)) {
+            return Err(SearchError::Host(LOADING.to_string()).into());
+        }
+        if self.call.clock == ReadClock::Running {
+            moment.now = moment.now.max(data.expiry_clock().running());
+        }
+        Ok(moment)
+    }
+
+    fn check(&self) -> crate::Result<()> {
+        Ok(Documents { running: self, moment: None }.check_time()?)
+    }
+
+    fn memory_limit(&self) -> usize {
+        self.background.memory_limit()
+    }
+}
+
+struct Documents<'d, 'c> {
+    running: &'d Running<'c>,
+    moment: Option<(&'d Moment<'d>, &'d LiveIndex)>,
+}
+
+impl Host for Documents<'_, '_> {
+    fn read(&self, key: &[u8], wanted: Wanted<'_>) -> aryavarth_query::Result<Option<Content>> {
+        let Some((moment, live)) = self.moment else { return Ok(None) };
+        let mut admit = |bytes| self.reserve(bytes).is_ok();
+        let stored = uncontained(|| moment.document(key, live.schema.source, wanted, &mut admit));
+        let stored = stored.map_err(|error| {
+            let text = error.to_string();
+            self.running.failed_read.set(Some(error));
+            SearchError::Host(text)
+        })?;
+        stored.map(|it| it.content.ok_or_else(no_memory)).transpose()
+    }
+
+    fn fetch(&self, keys: &[&[u8]], wanted: Wanted<'_>) {
+        let data = self.running.data();
+        let Some((moment, live)) = self.moment.filter(|_| uncontained(|| data.exceeds_memory()))
+        else {
+            return;
+        };
+        // First the records of the keys, then the fields of large hashes.
+        for _ in 0..2 {
+            for key in keys {
+                let attempt = || moment.document(key, live.schema.source, wanted, &mut |_| false);
+                // The read that follows reports errors.
+                let _ = uncontained(|| Waiting::Refused.during(attempt));
+            }
+            if !Misses::exist() {
+                break;
+            }
+            uncontained(|| data.fetch(Misses::take()));
+        }
+    }
+
+    fn check(&self) -> aryavarth_query::Result<()> {
+        self.reserve(0).and_then(|()| self.check_time())
+    }
+}
+
+impl Memory for Documents<'_, '_> {
+    fn reserve(&self, bytes: usize) -> aryavarth_query::Result<()> {
+        let Running { memory, refusal, .. } = self.running;
+        if memory.as_ref().is_some_and(|it| !it.borrow_mut().reserve(bytes)) {
+            refusal.get_or_init(no_memory);
+        }
+        refusal.get().map_or(Ok(()), |error| Err(error.clone()))
+    }
+
+    fn spend(&self, units: usize) -> aryavarth_query::Result<()> {
+        let Running { spent, refusal, .. } = self.running;
+        spent.set(spent.get().saturating_add(units));
+        if spent.get() >= CHECK_INTERVAL {
+            spent.set(0);
+            if let Err(error) = self.check_time() {
+                refusal.get_or_init(|| error);
+            }
+        }
+        self.reserve(0)
+    }
+}
+
+impl Documents<'_, '_> {
+    fn check_time(&self) -> aryavarth_query::Result<()> {
+        let Running { call, background, deadline, deadline_if_awaited, .. } = self.running;
+        if background.data.shutdown().is_closing() || call.client.killed.load(Ordering::Relaxed) {
+            return Err(SearchError::Host("TRYAGAIN The connection is closing".to_owned()));
+        }
+        let is_awaited = || {
+            uncontained(&call.delays_others)
+                || self.moment.is_some_and(|(_, live)| live.is_awaited())
+        };
+        let has_passed =
+            |moment: &Option<Duration>| moment.is_some_and(|it| clock::monotonic() > it);
+        if has_passed(deadline) || has_passed(deadline_if_awaited) && is_awaited() {
+            Err(SearchError::Timeout)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Calls `answer` for the slots of these shards. Fails unless this node leads them before and afterwards.
+pub fn answer_for(
+    data: &Data,
+    shards: Args<'_>,
+    answer: impl FnOnce(Part<'_>, Vec<QueueId>) -> CommandResult,
+) -> CommandResult {
+    let shards: Vec<Vec<u8>> = shards.iter().map(Vec::from).collect();
+    let before = Led::with(data, &shards)?;
+    let map = data.cluster().and_then(|cluster| cluster.shards.slots().map()).ok_or(LOST)?;
+    let mut is_asked = vec![false; usize::from(Slot::COUNT)];
+    let mut queues = Vec::new();
+    for it in ShardSlots::all(map).filter(|it| shards.contains(&it.to_string().into_bytes())) {
+        queues.push(QueueId::of(it.shard));
+        map.slots_of(it.shard)
+            .into_iter()
+            .flatten()
+            .for_each(|slot| is_asked[usize::from(slot)] = true);
+    }
+    answer(Part::Slots(&|slot| is_asked[usize::from(slot)]), queues)?;
+    match Led::with(data, &shards)?.has_terms_of(&before) {
+        true => Ok(()),
+        false => Err(LOST),
+    }
+}

@@ -1,0 +1,154 @@
+//! The keys that have changed since an index read them. Writers add to them while the store is locked.
+
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+use aryavarth::KeyspaceNumber;
+use aryavarth_query::{Schema, Source};
+use parking_lot::{Mutex, MutexGuard};
+
+use super::changed::OVERHEAD;
+use super::{Key, STEP, Scan};
+
+/// Maximum memory of the pending keys of an index, in bytes. Above it, all keys are read again.
+const MAX_BYTES: usize = 64 << 20;
+/// The same for all indexes together, as each has its own copy of a key.
+const MAX_OF_ALL: usize = 128 << 20;
+/// Bytes that an index may always use, so that a small one outlasts a flood of keys for others.
+const GUARANTEED: usize = 64 << 10;
+
+/// The memory of the pending keys of all indexes, in bytes.
+pub(crate) type PendingMemory = Arc<AtomicUsize>;
+
+/// The keys that one index has yet to read. Clones share them, and are equal.
+#[derive(Clone)]
+pub(crate) struct Inbox(Arc<Unread>);
+
+struct Unread {
+    schema: Arc<Schema>,
+    pending: Mutex<Pending>,
+    scan: Mutex<Scan>,
+}
+
+impl Inbox {
+    pub fn new(schema: Arc<Schema>, pending: Pending) -> Inbox {
+        Inbox(Arc::new(Unread { schema, pending: Mutex::new(pending), scan: Mutex::default() }))
+    }
+
+    pub fn source(&self) -> Source {
+        self.0.schema.source
+    }
+
+    pub fn prefixes(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.schema.prefixes.iter().map(Vec::as_slice)
+    }
+
+    /// Writers wait for this lock.
+    pub fn lock(&self) -> MutexGuard<'_, Pending> {
+        self.0.pending.lock()
+    }
+
+    pub fn scan(&self) -> MutexGuard<'_, Scan> {
+        self.0.scan.lock()
+    }
+
+    /// The pending keys. Some that are added meanwhile may be among them.
+    pub fn copy(&self) -> Vec<Key> {
+        let mut keys = Vec::new();
+        loop {
+            let rest = (keys.last().map_or(Unbounded, Excluded), Unbounded);
+            let next = Vec::from_iter(self.lock().keys.range::<Key, _>(rest).take(STEP).cloned());
+            let is_last = next.len() < STEP;
+            keys.extend(next);
+            if is_last {
+                return keys;
+            }
+        }
+    }
+}
+
+impl Ord for Inbox {
+    fn cmp(&self, other: &Inbox) -> Ordering {
+        Arc::as_ptr(&self.0).cmp(&Arc::as_ptr(&other.0))
+    }
+}
+
+impl PartialOrd for Inbox {
+    fn partial_cmp(&self, other: &Inbox) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Inbox {
+    fn eq(&self, other: &Inbox) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for Inbox {}
+
+pub(crate) struct Pending {
+    /// The keyspace whose keys are noted.
+    pub keyspace: KeyspaceNumber,
+    /// Not a hash table, whose growth would stop the writers.
+    keys: BTreeSet<Key>,
+    bytes: usize,
+    total: PendingMemory,
+    /// Whether changes are missing, so that the index must begin again.
+    pub has_gap: bool,
+    /// The lowest memory limit that a key has exceeded. With a higher one, the index must begin again.
+    pub exceeded_key_limit: Option<usize>,
+}
+
+impl Pending {
+    pub fn new(keyspace: KeyspaceNumber, total: PendingMemory) -> Pending {
+        Pending {
+            keyspace,
+            keys: BTreeSet::new(),
+            bytes: 0,
+            total,
+            has_gap: false,
+            exceeded_key_limit: None,
+        }
+    }
+
+    pub fn add(&mut self, key: Key) {
+        let bytes = key.len() + OVERHEAD;
+        let (own, all) = (self.bytes + bytes, self.total.load(Relaxed) + bytes);
+        self.has_gap |= own > MAX_BYTES || own > GUARANTEED && all > MAX_OF_ALL;
+        if !self.has_gap && self.keys.insert(key) {
+            self.bytes += bytes;
+            self.total.fetch_add(bytes, Relaxed);
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// Removes up to `most` keys. Removing all takes no time.
+    pub fn take(&mut self, most: usize) -> BTreeSet<Key> {
+        if most >= self.keys.len() {
+            self.release(self.bytes);
+            return std::mem::take(&mut self.keys);
+        }
+        let taken: BTreeSet<_> = (0..most).filter_map(|_| self.keys.pop_first()).collect();
+        self.release(taken.iter().map(|key| key.len() + OVERHEAD).sum());
+        taken
+    }
+
+    fn release(&mut self, bytes: usize) {
+        self.bytes -= bytes;
+        self.total.fetch_sub(bytes, Relaxed);
+    }
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        self.release(self.bytes);
+    }
+}

@@ -1,0 +1,184 @@
+//! The rows of aggregations that their clients have not read yet.
+//!
+//! A cursor belongs to a user, because a pool of connections may read it over any of them. Cursors have
+//! a limit of their own: as memory of clients, abandoned ones would take the room for the replies of others.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use aryavarth_acl::Login;
+use aryavarth_base::clock;
+use aryavarth_keyspace::Data;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_keyspace::random::random;
+use aryavarth_query::{Cursor, Found, MAX_CURSORS, Row, write_rows};
+use aryavarth_resp::Reply;
+use parking_lot::Mutex;
+
+/// The part of the memory for clients that all cursors may take in addition.
+const PART: usize = 2;
+/// How long a cursor outlasts its index. A transaction may not have committed the index yet.
+const WITHOUT_INDEX: Duration = Duration::from_secs(1);
+
+const NOT_FOUND: CommandError = CommandError::text("Cursor not found");
+const TOO_MANY: CommandError =
+    CommandError::text("ERR too many open cursors: read them to their end, or use FT.CURSOR DEL");
+const TOO_LARGE: CommandError = CommandError::limit(
+    "ERR open cursors may take half of maxmemory-clients: select fewer rows, read other cursors to \
+     their end, or use FT.CURSOR DEL",
+);
+
+/// The [scope](crate::Definition::scope) of an index, and the id of a cursor.
+type CursorName = (u128, u64);
+
+#[derive(Default)]
+pub struct Cursors {
+    open: Mutex<BTreeMap<CursorName, Open>>,
+    /// Their number, for workers, which must not wait for the lock.
+    count: AtomicUsize,
+}
+
+struct Open {
+    owner: Login,
+    options: Cursor,
+    total: u64,
+    rows: VecDeque<Row>,
+    /// Bytes of the rows and their list.
+    memory: usize,
+    last_used: Duration,
+}
+
+impl Cursors {
+    /// Replies with the first rows, and keeps the others for the user of `owner`.
+    pub fn open(
+        &self,
+        data: &Data,
+        (index, options): (u128, Cursor),
+        owner: Login,
+        Found { total, mut rows }: Found,
+        reply: &mut Reply<'_>,
+    ) -> CommandResult {
+        // As in Redis, only a page that is not full ends a cursor.
+        if rows.len() < options.count {
+            write_page(total, &rows, 0, reply);
+            return Ok(());
+        }
+        let rest = VecDeque::from(rows.split_off(options.count));
+        let memory = size_of::<Open>() + rest.iter().map(Row::memory).sum::<usize>();
+        let new = Open { owner, options, total, rows: rest, memory, last_used: clock::monotonic() };
+        let limit = data.memory().budget(data.config().hot().clients_memory()).limit / PART;
+        // JavaScript has integers of 53 bits.
+        let id = (random() >> 12) + 1;
+        self.change(|open| {
+            let of_index = open.range((index, 0)..=(index, u64::MAX));
+            if of_index.filter(|(_, it)| it.owner.has_same_user(&new.owner)).count() >= MAX_CURSORS
+            {
+                return Err(TOO_MANY);
+            }
+            let displaced = displaced_by(open, &new, limit).ok_or(TOO_LARGE)?;
+            open.insert((index, id), new);
+            Ok(displaced.iter().map(|name| open.remove(name)).collect::<Vec<_>>())
+        })?;
+        write_page(total, &rows, id, reply);
+        Ok(())
+    }
+
+    /// Replies with the next rows.
+    pub fn read(
+        &self,
+        name: CursorName,
+        reader: &Login,
+        count: Option<usize>,
+        reply: &mut Reply<'_>,
+    ) -> CommandResult {
+        let (total, rows, ended) = self
+            .change(|open| {
+                let cursor = open.get_mut(&name).filter(|it| it.owner.has_same_user(reader))?;
+                let count = count.unwrap_or(cursor.options.count);
+                let rows: Vec<Row> = cursor.rows.drain(..count.min(cursor.rows.len())).collect();
+                // The list keeps its capacity.
+                cursor.memory -=
+                    rows.iter().map(|row| row.memory() - size_of::<Row>()).sum::<usize>();
+                cursor.last_used = clock::monotonic();
+                let (total, is_done) = (cursor.total, rows.len() < count);
+                Some((total, rows, is_done.then(|| open.remove(&name))))
+            })
+            .ok_or(NOT_FOUND)?;
+        write_page(total, &rows, if ended.is_some() { 0 } else { name.1 }, reply);
+        Ok(())
+    }
+
+    pub fn remove(&self, name: CursorName, reader: &Login) -> CommandResult {
+        let removed = self.change(|open| {
+            open.get(&name).filter(|it| it.owner.has_same_user(reader))?;
+            open.remove(&name)
+        });
+        removed.map(drop).ok_or(NOT_FOUND)
+    }
+
+    pub fn count(&self) -> usize {
+        self.count.load(Ordering::Relaxed)
+    }
+
+    /// Removes the cursors that are idle for too long, whose index is none of `indexes`, or whose owner
+    /// no longer is a user.
+    pub fn remove_unused(
+        &self,
+        now: Duration,
+        indexes: &BTreeSet<u128>,
+        is_user: impl Fn(&mut Login) -> bool,
+    ) {
+        let is_unused = |(index, _): &CursorName, cursor: &mut Open| {
+            let idle = now.saturating_sub(cursor.last_used);
+            idle > Duration::from_millis(cursor.options.max_idle)
+                || idle > WITHOUT_INDEX && !indexes.contains(index)
+                || !is_user(&mut cursor.owner)
+        };
+        self.change(|open| open.extract_if(.., is_unused).collect::<Vec<_>>());
+    }
+
+    /// `change` returns the cursors that it removes, so that their rows are not freed under the lock.
+    fn change<R>(&self, change: impl FnOnce(&mut BTreeMap<CursorName, Open>) -> R) -> R {
+        let mut open = self.open.lock();
+        let outcome = change(&mut open);
+        self.count.store(open.len(), Ordering::Relaxed);
+        outcome
+    }
+}
+
+/// The cursors that must end so that `new` fits into `limit` bytes: the least recently used ones of
+/// users that have more than its owner would have. `None` if these do not suffice.
+fn displaced_by(
+    open: &BTreeMap<CursorName, Open>,
+    new: &Open,
+    limit: usize,
+) -> Option<Vec<CursorName>> {
+    let mut used: BTreeMap<&[u8], usize> = BTreeMap::new();
+    for cursor in open.values().chain([new]) {
+        *used.entry(cursor.owner.last_seen().name()).or_default() += cursor.memory;
+    }
+    let mut excess = used.values().sum::<usize>().saturating_sub(limit);
+    let mut displaced = Vec::new();
+    if excess > 0 {
+        let own = used[new.owner.last_seen().name()];
+        let mut oldest_first: Vec<_> = open.iter().collect();
+        oldest_first.sort_unstable_by_key(|(_, cursor)| cursor.last_used);
+        for (name, cursor) in oldest_first {
+            let of_user = used.get_mut(cursor.owner.last_seen().name())?;
+            if excess > 0 && *of_user > own {
+                *of_user -= cursor.memory;
+                excess = excess.saturating_sub(cursor.memory);
+                displaced.push(*name);
+            }
+        }
+    }
+    (excess == 0).then_some(displaced)
+}
+
+/// `id` is 0 for the last page.
+fn write_page(total: u64, rows: &[Row], id: u64, reply: &mut Reply<'_>) {
+    reply.array(2);
+    write_rows(total, rows, reply);
+    reply.integer(id as i64);
+}

@@ -1,0 +1,54 @@
+//! Finds the keys of an index that is empty for lack of memory, so that it can be dropped with them.
+
+use std::collections::BTreeSet;
+
+use aryavarth::ScanPosition;
+use aryavarth_query::{Memory, Part, Wanted};
+use aryavarth_topology::Slot;
+
+use crate::changes::{Key, covers, scan_step};
+use crate::error::Result;
+use crate::live::LiveIndex;
+use crate::supervisor::Supervisor;
+
+/// The keys that the index would have, by a scan of all keys. `memory` limits the result.
+pub(crate) fn scan_keys(
+    live: &LiveIndex,
+    part: Part<'_>,
+    supervisor: &dyn Supervisor<'_>,
+    memory: &dyn Memory,
+) -> Result<Vec<Vec<u8>>> {
+    let (schema, names) = (&live.schema, live.schema.needed_fields());
+    let is_asked = |key: &Key| match part {
+        Part::Whole => covers(schema, key),
+        Part::Slots(accepts) => covers(schema, key) && accepts(Slot::of(key).number()),
+    };
+    let (mut keys, mut next) = (BTreeSet::new(), Some(ScanPosition::START));
+    while let Some(position) = next {
+        supervisor.check()?;
+        let mut found = Vec::new();
+        next = scan_step(supervisor.keyspace(), position, &mut found)?;
+        let moment = supervisor.moment()?;
+        if next.is_none() {
+            found.extend(
+                moment.uncommitted_keys(schema)?.into_iter().map(|key| (key, schema.source)),
+            );
+        }
+        for key in found.into_iter().map(|(key, _)| key).filter(is_asked) {
+            supervisor.check()?;
+            memory.reserve(0)?;
+
+            let of_key = live.usage.begin_key(supervisor.memory_limit());
+            let wanted = Wanted::Fields(&names);
+            let stored =
+                moment.document(&key, schema.source, wanted, &mut of_key.admit_copies())?;
+            let is_indexed = || stored.is_some_and(|stored| schema.indexes(&key, stored, &of_key));
+            if aryavarth_base::containment::contain("a key of a dropped index", is_indexed)
+                == Ok(true)
+            {
+                keys.insert(key);
+            }
+        }
+    }
+    Ok(keys.into_iter().map(Vec::from).collect())
+}

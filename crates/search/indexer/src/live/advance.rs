@@ -1,0 +1,212 @@
+//! One step of an index towards the store.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use aryavarth_base::clock;
+use aryavarth_base::containment::contain;
+use aryavarth_query::Wanted;
+use aryavarth_search_index::{Index, Outcome, SavedGraphs};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{LiveIndex, Phase, State};
+use crate::changes::{Key, Pending, STEP};
+use crate::error::{IndexerError, Result};
+use crate::key_memory::KeyMemory;
+use crate::moment::Moment;
+use crate::supervisor::Supervisor;
+
+/// Maximum number of failed keys of each kind that the log names until the next scan.
+const MAX_LOGGED: usize = 20;
+
+impl LiveIndex {
+    /// Does one step of loading, or reads up to `most` changed keys. Returns the moment that the index then
+    /// equals, if that was all.
+    pub(super) fn advance<'m>(
+        &self,
+        state: &mut State,
+        supervisor: &dyn Supervisor<'m>,
+        most: usize,
+    ) -> Result<Option<Moment<'m>>> {
+        let (keyspace, limit) = (supervisor.keyspace(), supervisor.memory_limit());
+        if matches!(state.phase, Phase::TooLarge(exceeded) if exceeded == limit) {
+            return Err(IndexerError::TooLarge { limit });
+        }
+        if matches!(state.phase, Phase::Failed) {
+            return Err(IndexerError::Failed);
+        }
+        if let Some(error) = state.index.corruption() {
+            tracing::warn!(index = %self.name.escape_ascii(), %error, "search index corrupt; rebuilding it");
+            self.rebuild();
+        }
+        if self.has_gap(keyspace, limit) {
+            self.begin_scan(state, supervisor)?;
+        }
+        if matches!(state.phase, Phase::Following) {
+            let moment = self.read_pending(state, supervisor, BTreeSet::new(), most)?;
+            return Ok(
+                Some(moment).filter(|it| most == usize::MAX && !self.has_gap(it.keyspace, limit))
+            );
+        }
+        if contain("saved vectors", || state.index.load_vectors())?? {
+            return self.count_memory(state, limit).map(|()| None);
+        }
+        self.changes.scan_for(&self.inbox, keyspace)?;
+        let found = self.inbox.scan().take(STEP);
+        self.read_pending(state, supervisor, found.collect(), STEP)?;
+        let percent = self.inbox.scan().percent();
+        if percent == 100 {
+            state.recovery.on_graphs(("loading", &self.name), || state.index.end_loading())?;
+            state.phase = Phase::Following;
+            tracing::info!(index = %self.name.escape_ascii(), documents = state.index.documents(), "search index ready");
+            // Unless writes follow, it is flushed and merged at once.
+            state.activity = Default::default();
+            self.storage.note_change();
+        }
+        self.percent.store(percent, Ordering::Relaxed);
+        Ok(None)
+    }
+
+    /// Empties the index. Its graphs are kept, as building them takes far longer than the scan.
+    fn begin_scan(&self, state: &mut State, supervisor: &dyn Supervisor<'_>) -> Result<()> {
+        tracing::info!(index = %self.name.escape_ascii(), "building search index");
+        let phase = std::mem::replace(&mut state.phase, Phase::Loading);
+        self.percent.store(0, Ordering::Relaxed);
+        self.is_too_large.store(false, Ordering::Relaxed);
+        self.has_failed.store(false, Ordering::Relaxed);
+        let new = Pending::new(supervisor.keyspace().number(), self.usage.pending_bytes());
+        // A write that was not noted may still be applied. A snapshot waits for it.
+        self.changes
+            .begin_scan(&self.inbox, new, || Ok(supervisor.data().snapshot().map(drop)?))?;
+        let index = state.recovery.on_graphs(("loading", &self.name), || {
+            let graphs = match phase {
+                Phase::New(graphs) => graphs,
+                Phase::Loading | Phase::Following => state.index.save_graphs(),
+                Phase::TooLarge(_) | Phase::Failed => SavedGraphs::new(),
+            };
+            Index::new(Arc::clone(&self.schema), &graphs)
+        })?;
+        state.index = if self.storage.is_stopped() { index.transient() } else { index };
+        state.recovery.annotate(&mut state.index);
+        state.logged = Default::default();
+        self.storage.note_change();
+        Ok(())
+    }
+
+    /// Reads `keys`, and up to `most` pending ones. After an error, the unread ones are pending.
+    fn read_pending<'m>(
+        &self,
+        state: &mut State,
+        supervisor: &dyn Supervisor<'m>,
+        mut keys: BTreeSet<Key>,
+        most: usize,
+    ) -> Result<Moment<'m>> {
+        let mut taken = self.inbox.lock().take(most);
+        keys.append(&mut taken);
+        let outcome = self.read_changes(state, supervisor, &mut keys, most);
+        // Writers wait for the lock, so it is released after each.
+        keys.into_iter().for_each(|unread| self.inbox.lock().add(unread));
+        outcome
+    }
+
+    /// Reads `keys` and removes them. Also reads the changes that the store does not report: expiry, and the
+    /// writes of a transaction.
+    fn read_changes<'m>(
+        &self,
+        state: &mut State,
+        supervisor: &dyn Supervisor<'m>,
+        keys: &mut BTreeSet<Key>,
+        most: usize,
+    ) -> Result<Moment<'m>> {
+        let moment = supervisor.moment()?;
+        let mut pending = self.inbox.lock();
+        // After `SWAPDB`, other keys are read. A second one must not hide that.
+        pending.has_gap |= pending.keyspace != moment.keyspace.number();
+        drop(pending);
+        if most == usize::MAX {
+            self.changes.deliver(supervisor.data())?;
+            keys.extend(self.inbox.copy());
+            keys.extend(moment.uncommitted_keys(&self.schema)?);
+        }
+        let names = self.schema.needed_fields();
+        loop {
+            let expired = contain("expired keys", || {
+                state.index.expired(moment.now.0, most.min(16 * STEP))
+            })??;
+            let is_last = expired.is_empty() || most != usize::MAX;
+            keys.extend(expired.into_iter().map(Key::from));
+            while let Some(key) = keys.first() {
+                supervisor.check()?;
+                let start = clock::monotonic();
+                if matches!(state.phase, Phase::Following) {
+                    self.usage.note_backlog(keys.len().max(self.inbox.lock().len()), start);
+                }
+                // Otherwise vectors that are replaced faster than the graph is repaired would double its memory.
+                if state.recovery.builds_graphs()
+                    && state
+                        .recovery
+                        .on_graphs(("repairing", &self.name), || state.index.make_room())?
+                {
+                    continue;
+                }
+                self.read_key(state, &moment, (key, &names), supervisor.memory_limit())?;
+                self.limit_memory(state, supervisor)?;
+                self.usage.note_key(clock::monotonic() - start);
+                keys.pop_first();
+            }
+            if is_last {
+                return self.limit_memory(state, supervisor).map(|()| moment);
+            }
+        }
+    }
+
+    /// `names` are the fields that the schema needs.
+    fn read_key(
+        &self,
+        state: &mut State,
+        moment: &Moment<'_>,
+        (key, names): (&[u8], &[&[u8]]),
+        limit: usize,
+    ) -> Result<()> {
+        let (memory, source) = (self.usage.begin_key(limit), self.schema.source);
+        let read =
+            || moment.document(key, source, Wanted::Fields(names), &mut memory.admit_copies());
+        if !moment.uncommitted.is_empty() {
+            self.inbox.lock().add(key.into());
+        }
+        let buffered = state.index.buffered();
+        if state.recovery.set((&self.name, &mut state.index), key, read, &memory)?
+            == Outcome::Failed
+        {
+            self.note_failed(
+                state,
+                key,
+                memory.is_refused().then(|| KeyMemory::limit_under(limit)),
+            );
+        }
+        if state.index.buffered() != buffered {
+            state.activity.note_change();
+        }
+        Ok(())
+    }
+
+    /// Logs a key that is left out, once in each scan. `exceeded` is its memory limit, if that is the reason.
+    fn note_failed(&self, state: &mut State, key: &[u8], exceeded: Option<usize>) {
+        let logged = &mut state.logged[usize::from(exceeded.is_some())];
+        let is_new = logged.len() < MAX_LOGGED && logged.insert(xxh3_64(key));
+        let (index, key) = (self.name.escape_ascii(), key[..key.len().min(128)].escape_ascii());
+        if let Some(limit) = exceeded {
+            // The setting may have risen since an earlier key was refused.
+            let lowest = &mut self.inbox.lock().exceeded_key_limit;
+            *lowest = Some(lowest.map_or(limit, |it| it.min(limit)));
+        }
+        match exceeded {
+            _ if !is_new => {}
+            Some(limit) => {
+                tracing::warn!(%index, %key, limit, "key not indexed: too large for search-max-memory");
+            }
+            None => tracing::info!(%index, %key, "key not indexed: FT.INFO shows the last reason"),
+        }
+    }
+}

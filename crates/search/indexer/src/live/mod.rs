@@ -1,0 +1,393 @@
+//! One index, and how it catches up with the store.
+//!
+//! ```text
+//!  take the pending keys ─▶ snapshot ─▶ copy the keys that are pending now ─▶ read all from the snapshot
+//! ```
+//!
+//! The store reports a key before a snapshot can have its change. So the index then equals the snapshot.
+//! The copied keys stay pending, as the snapshot may lack their changes. So do those of a transaction,
+//! which may never be committed.
+
+mod advance;
+mod recovery;
+mod saved;
+mod segments;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use aryavarth::{Error, Keyspace, KeyspaceNumber};
+use aryavarth_base::containment::contain;
+use aryavarth_query::{Definition, Schema, SearchError};
+use aryavarth_resp::OwnedRequest;
+use aryavarth_search_index::{Index, SavedGraphs};
+use parking_lot::{RwLock, RwLockReadGuard, RwLockUpgradableReadGuard, RwLockWriteGuard};
+
+use self::recovery::Recovery;
+pub(crate) use self::saved::{Captured, SavedLiveIndex};
+use self::segments::Activity;
+use crate::changes::{Changes, Inbox, Pending, STEP, Scan};
+use crate::error::{IndexerError, Result};
+use crate::key_memory::KeyMemory;
+use crate::moment::Moment;
+use crate::storage::Storage;
+use crate::supervisor::Supervisor;
+use crate::usage::Usage;
+
+/// How long background work waits for a search. Other searches and indexes wait meanwhile.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(10);
+
+/// Interval between checks of its timeout while a search waits for another one.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the saving of an index waits for searches.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub struct LiveIndex {
+    pub(crate) name: Vec<u8>,
+    pub(crate) schema: Arc<Schema>,
+    pub(crate) usage: Usage,
+    /// The arguments of its definition.
+    words: OwnedRequest,
+    inbox: Inbox,
+    changes: Arc<Changes>,
+    storage: Arc<Storage>,
+    state: RwLock<State>,
+    /// Number of searches that wait for `state`.
+    waiting: AtomicUsize,
+    /// 100 once the scan has ended.
+    percent: AtomicUsize,
+    is_too_large: AtomicBool,
+    has_failed: AtomicBool,
+}
+
+struct State {
+    index: Index,
+    phase: Phase,
+    recovery: Recovery,
+    activity: Activity,
+    /// Hashes of the failed keys in the log: those with invalid or too long values, and those that lack memory.
+    logged: [BTreeSet<u64>; 2],
+}
+
+enum Phase {
+    /// The scan has not begun. It uses these graphs.
+    New(SavedGraphs),
+    /// It reads the keys of a scan, or those that its files lack.
+    Loading,
+    Following,
+    /// The index has exceeded this limit, and is empty.
+    TooLarge(usize),
+    /// The index has panicked too often, and is empty.
+    Failed,
+}
+
+/// An index that equals a moment. No thread changes it meanwhile.
+pub struct Reading<'l, 'm> {
+    state: RwLockReadGuard<'l, State>,
+    pub moment: Moment<'m>,
+}
+
+impl Reading<'_, '_> {
+    pub fn index(&self) -> &Index {
+        &self.state.index
+    }
+}
+
+/// For operators.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Status {
+    /// In bytes.
+    pub memory: usize,
+    /// The length of its files, in bytes.
+    pub files: usize,
+    /// Of the scan of all keys.
+    pub percent: usize,
+    pub pending: usize,
+    /// An estimate of the time that the pending keys will take.
+    pub lag: Duration,
+    /// Whether it is empty, and not being built, for lack of memory.
+    pub is_too_large: bool,
+    /// Whether it is empty, and not being built, after several panics.
+    pub has_failed: bool,
+}
+
+impl Status {
+    pub fn is_building(self) -> bool {
+        self.percent < 100 && !self.is_too_large && !self.has_failed
+    }
+}
+
+impl LiveIndex {
+    pub(crate) fn new(
+        definition: &Definition,
+        graphs: SavedGraphs,
+        usage: Usage,
+        changes: Arc<Changes>,
+        storage: Arc<Storage>,
+    ) -> LiveIndex {
+        let Definition { name, schema, words, .. } = definition.clone();
+        let index = Index::new(Arc::clone(&schema), &SavedGraphs::new());
+        let mut pending = Pending::new(KeyspaceNumber::DEFAULT, usage.pending_bytes());
+        pending.has_gap = true;
+        let inbox = Inbox::new(Arc::clone(&schema), pending);
+        changes.subscribe(&inbox);
+        LiveIndex {
+            name,
+            schema,
+            words,
+            inbox,
+            changes,
+            storage,
+            state: RwLock::new(State {
+                index,
+                phase: Phase::New(graphs),
+                recovery: Recovery::default(),
+                activity: Activity::default(),
+                logged: Default::default(),
+            }),
+            usage,
+            waiting: AtomicUsize::new(0),
+            percent: AtomicUsize::new(0),
+            is_too_large: AtomicBool::new(false),
+            has_failed: AtomicBool::new(false),
+        }
+    }
+
+    pub fn status(&self) -> Status {
+        let (memory, percent) = (self.usage.memory(), self.percent.load(Ordering::Relaxed));
+        let is_too_large = self.is_too_large.load(Ordering::Relaxed);
+        let has_failed = self.has_failed.load(Ordering::Relaxed);
+        let pending = self.inbox.lock().len();
+        Status {
+            memory,
+            files: self.usage.files(),
+            percent,
+            pending,
+            lag: self.usage.time_for(pending),
+            is_too_large,
+            has_failed,
+        }
+    }
+
+    /// Whether a search waits for the lock of the index.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.waiting.load(Ordering::Relaxed) > 0
+    }
+
+    /// Lets the index read all keys again.
+    pub(crate) fn rebuild(&self) {
+        self.inbox.lock().has_gap = true;
+    }
+
+    /// Catches up with the store, and locks the index for a search.
+    ///
+    /// # Errors
+    /// Those of `supervisor`. If a key cannot be read, or the index is too large.
+    pub fn read<'m>(&self, supervisor: &dyn Supervisor<'m>) -> Result<Reading<'_, 'm>> {
+        self.catch_up(supervisor).map_err(|error| match (error, self.status().percent as u64) {
+            (IndexerError::Search(SearchError::Timeout), percent @ ..100) => {
+                IndexerError::Building { percent }
+            }
+            (error, _) => error,
+        })
+    }
+
+    fn catch_up<'m>(&self, supervisor: &dyn Supervisor<'m>) -> Result<Reading<'_, 'm>> {
+        let state = self.wait_for(supervisor, || self.state.try_read_for(CHECK_INTERVAL))?;
+        if matches!(state.phase, Phase::Following) {
+            let moment = supervisor.moment()?;
+            // An error is met again below.
+            let is_current = self.changes.deliver(supervisor.data()).is_ok()
+                && !self.is_behind(
+                    &state.index,
+                    moment.keyspace,
+                    moment.now.0,
+                    supervisor.memory_limit(),
+                )
+                && moment.uncommitted_keys(&self.schema).is_ok_and(|keys| keys.is_empty());
+            if is_current {
+                return Ok(Reading { state, moment });
+            }
+        }
+        drop(state);
+        loop {
+            let mut state =
+                self.wait_for(supervisor, || self.state.try_write_for(CHECK_INTERVAL))?;
+            let caught_up =
+                supervisor.check().and_then(|()| self.advance(&mut state, supervisor, usize::MAX));
+            match caught_up {
+                Ok(Some(moment)) => {
+                    return Ok(Reading { state: RwLockWriteGuard::downgrade(state), moment });
+                }
+                Ok(None) | Err(IndexerError::Store(Error::SnapshotEnded)) => {}
+                // The next step begins to rebuild it.
+                Err(_) if state.index.corruption().is_some() => supervisor.check()?,
+                Err(IndexerError::Panicked(_)) => self.discard(&mut state),
+                Err(error) => return Err(error),
+            }
+            RwLockWriteGuard::unlock_fair(state);
+        }
+    }
+
+    /// Calls `lock` until it succeeds, or the work must end.
+    fn wait_for<G>(
+        &self,
+        supervisor: &dyn Supervisor<'_>,
+        lock: impl Fn() -> Option<G>,
+    ) -> Result<G> {
+        if let Some(guard) = lock() {
+            return Ok(guard);
+        }
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        let outcome = loop {
+            if let Some(outcome) = supervisor.check().map(|()| lock()).transpose() {
+                break outcome;
+            }
+        };
+        self.waiting.fetch_sub(1, Ordering::Relaxed);
+        outcome
+    }
+
+    /// Does one step of background work. Returns whether there was any.
+    pub(crate) fn work(&self, supervisor: &dyn Supervisor<'_>) -> Result<bool> {
+        let Some(state) = self.state.try_read_for(LOCK_TIMEOUT) else { return Ok(true) };
+        let now = || supervisor.data().now().0;
+        let is_behind = match state.phase {
+            Phase::TooLarge(limit) => limit != supervisor.memory_limit(),
+            Phase::Failed => false,
+            Phase::New(_) | Phase::Loading => true,
+            Phase::Following => {
+                self.is_behind(
+                    &state.index,
+                    supervisor.keyspace(),
+                    now(),
+                    supervisor.memory_limit(),
+                ) || self.is_flush_due(&state, supervisor)
+            }
+        };
+        let has_graph_work = state.recovery.builds_graphs() && state.index.has_work();
+        if !is_behind && !has_graph_work {
+            return Ok(false);
+        }
+        drop(state);
+        let Some(mut state) = self.state.try_write_for(LOCK_TIMEOUT) else { return Ok(true) };
+        let advanced =
+            if is_behind { self.advance(&mut state, supervisor, STEP) } else { Ok(None) };
+        // Also while keys keep changing, or the graph would never be built.
+        match advanced.and_then(|_| self.work_on_graphs(&mut state)) {
+            Err(IndexerError::Panicked(_)) => self.discard(&mut state),
+            outcome => outcome?,
+        }
+        RwLockWriteGuard::unlock_fair(state);
+        Ok(true)
+    }
+
+    fn work_on_graphs(&self, State { index, phase, recovery, .. }: &mut State) -> Result<()> {
+        if matches!(phase, Phase::Following) && recovery.builds_graphs() && index.has_work() {
+            recovery.on_graphs(("linking", &self.name), || index.work())?;
+        }
+        Ok(())
+    }
+
+    /// Empties an index whose change has panicked, as it may be inconsistent.
+    fn discard(&self, state: &mut State) {
+        let index = self.name.escape_ascii();
+        if state.recovery.may_rebuild() {
+            tracing::warn!(%index, "index discarded after a panic; rebuilding it");
+            self.empty(state, Phase::New(SavedGraphs::new()));
+        } else {
+            tracing::error!(%index, "index failed: each rebuild has panicked; retrying later");
+            self.empty(state, Phase::Failed);
+            self.has_failed.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Lets an index that was too large or has failed begin again: it may have other keys by now.
+    pub fn retry(&self) {
+        // Another index may be locked for long.
+        if !self.is_too_large.load(Ordering::Relaxed) && !self.has_failed.load(Ordering::Relaxed) {
+            return;
+        }
+        let state = self.state.upgradable_read();
+        if matches!(state.phase, Phase::TooLarge(_) | Phase::Failed) {
+            RwLockUpgradableReadGuard::upgrade(state).phase = Phase::New(SavedGraphs::new());
+        }
+    }
+
+    /// Empties the index for lack of memory, unless a search uses it.
+    pub(crate) fn try_evict(&self, limit: usize) {
+        if let Some(mut state) = self.state.try_write_for(LOCK_TIMEOUT)
+            && self.usage.total_memory() > limit
+        {
+            self.evict(&mut state, limit);
+        }
+    }
+
+    /// Calls `take` with the index, if it has all keys and is not locked for long. `None` after a panic, too.
+    pub(crate) fn if_complete<R>(&self, take: impl FnOnce(&Index) -> R) -> Option<R> {
+        let state = self.state.try_read_for(SAVE_TIMEOUT)?;
+        let name = self.name.escape_ascii();
+        let take = || contain(format_args!("saved graphs of {name}"), || take(&state.index)).ok();
+        matches!(state.phase, Phase::Following).then(take)?
+    }
+
+    /// Whether the index must read all keys again. `limit` is that of all indexes.
+    fn has_gap(&self, keyspace: &Keyspace, limit: usize) -> bool {
+        let pending = self.inbox.lock();
+        pending.has_gap
+            || pending.keyspace != keyspace.number()
+            || pending.exceeded_key_limit.is_some_and(|it| it < KeyMemory::limit_under(limit))
+    }
+
+    /// Whether a complete index must read keys before it equals the store at the time `now`.
+    fn is_behind(&self, index: &Index, keyspace: &Keyspace, now: u64, limit: usize) -> bool {
+        let has_pending = self.inbox.lock().len() > 0;
+        has_pending
+            || self.has_gap(keyspace, limit)
+            || index.may_have_expired(now)
+            || index.corruption().is_some()
+    }
+
+    /// Empties the index if it has grown, and all together exceed the limit. A complete index that stays within an
+    /// equal share of the limit is kept: the background thread then empties the largest one.
+    fn count_memory(&self, state: &mut State, limit: usize) -> Result<()> {
+        let before = self.usage.memory();
+        self.usage.count(Some(&state.index));
+        let is_protected = matches!(state.phase, Phase::Following)
+            && self.usage.memory() <= self.usage.share(limit);
+        if self.usage.memory() <= before || self.usage.total_memory() <= limit || is_protected {
+            return Ok(());
+        }
+        self.evict(state, limit);
+        Err(IndexerError::TooLarge { limit })
+    }
+
+    fn empty(&self, state: &mut State, phase: Phase) {
+        // First, as freeing takes long, and another index could be emptied meanwhile.
+        self.usage.count(None);
+        self.storage.note_change();
+        *self.inbox.scan() = Scan::default();
+        state.index = Index::new(Arc::clone(&self.schema), &SavedGraphs::new());
+        state.phase = phase;
+        self.inbox.lock().has_gap = true;
+        let unread = self.inbox.lock().take(usize::MAX);
+        // Not under the lock, for which writers wait.
+        drop(unread);
+        self.percent.store(0, Ordering::Relaxed);
+    }
+
+    fn evict(&self, state: &mut State, limit: usize) {
+        self.empty(state, Phase::TooLarge(limit));
+        self.is_too_large.store(true, Ordering::Relaxed);
+        tracing::error!(index = %self.name.escape_ascii(), limit, "index too large for search-max-memory");
+    }
+}
+
+impl Drop for LiveIndex {
+    fn drop(&mut self) {
+        self.changes.unsubscribe(&self.inbox);
+        self.storage.note_change();
+    }
+}

@@ -1,0 +1,93 @@
+//! The part of a checkpoint that describes one index.
+
+use std::sync::Arc;
+
+use aryavarth::KeyspaceNumber;
+use aryavarth_base::containment::contain;
+use aryavarth_postings::{Folder, Segment};
+use aryavarth_query::Definition;
+use aryavarth_resp::OwnedRequest;
+use aryavarth_search_index::{Index, SavedIndex};
+
+use super::{LiveIndex, Phase, SAVE_TIMEOUT};
+use crate::changes::Scan;
+use crate::error::Result;
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct SavedLiveIndex {
+    #[prost(bytes = "vec", tag = 1)]
+    name: Vec<u8>,
+    #[prost(bytes = "vec", repeated, tag = 2)]
+    words: Vec<Vec<u8>>,
+    #[prost(uint32, tag = 3)]
+    keyspace: u32,
+    #[prost(message, required, tag = 4)]
+    index: SavedIndex,
+    /// All that the segments lack: the rest of a scan, pending keys, and those of the buffer.
+    #[prost(message, required, tag = 5)]
+    unread: Scan,
+    #[prost(uint64, optional, tag = 6)]
+    exceeded_key_limit: Option<u64>,
+}
+
+pub(crate) enum Captured {
+    Saved(Box<SavedLiveIndex>, Vec<Arc<Segment>>),
+    /// The index must be built after a restart.
+    Nothing,
+    /// It is locked, or has segments in memory. The last checkpoint should stay.
+    NotNow,
+}
+
+impl SavedLiveIndex {
+    pub fn definition(&self) -> Result<Definition> {
+        Ok(Definition::new(&self.name, OwnedRequest::of(self.words.iter().map(Vec::as_slice)))?)
+    }
+}
+
+impl LiveIndex {
+    /// Each change that was delivered before the call is in the segments, or among the unread keys.
+    pub(crate) fn capture(&self) -> Captured {
+        let Some(state) = self.state.try_read_for(SAVE_TIMEOUT) else { return Captured::NotNow };
+        let pending = self.inbox.lock();
+        let (has_gap, keyspace) = (pending.has_gap, pending.keyspace.0.into());
+        let exceeded_key_limit = pending.exceeded_key_limit.map(|limit| limit as u64);
+        drop(pending);
+        if has_gap || state.recovery.may_exclude_keys() || state.index.corruption().is_some() {
+            return Captured::Nothing;
+        }
+        let (index, buffered) = match contain("checkpoint of an index", || state.index.save()) {
+            Ok(Ok(Some(saved))) => saved,
+            Ok(Ok(None)) => return Captured::NotNow,
+            _ => return Captured::Nothing,
+        };
+        let mut unread = self.inbox.scan().clone();
+        unread.add(buffered);
+        unread.add(self.inbox.copy());
+        let (name, words) = (self.name.clone(), self.words.args().iter().map(Vec::from).collect());
+        let saved = SavedLiveIndex { name, words, keyspace, index, unread, exceeded_key_limit };
+        Captured::Saved(saved.into(), state.index.segments().to_vec())
+    }
+
+    /// Lets a new index continue from a checkpoint. It must then get all changes since.
+    pub(crate) fn resume(&self, saved: SavedLiveIndex, folder: &Arc<Folder>) -> Result<()> {
+        let mut state = self.state.write();
+        let Phase::New(graphs) = &state.phase else { return Ok(()) };
+        let resume = || Index::new(Arc::clone(&self.schema), graphs).resume(saved.index, folder);
+        state.index = contain(format_args!("files of {}", self.name.escape_ascii()), resume)??;
+        state.phase = Phase::Loading;
+        *self.inbox.scan() = saved.unread;
+        let mut pending = self.inbox.lock();
+        (pending.has_gap, pending.keyspace) = (false, KeyspaceNumber(saved.keyspace as u16));
+        pending.exceeded_key_limit = saved.exceeded_key_limit.map(|limit| limit as usize);
+        Ok(())
+    }
+
+    /// The index counts as complete only when it has read the keys that are pending now.
+    pub(crate) fn load_pending(&self) {
+        let _state = self.state.write();
+        let mut keys = self.inbox.lock().take(usize::MAX);
+        let mut scan = self.inbox.scan();
+        keys.extend(scan.take(usize::MAX));
+        scan.add(keys);
+    }
+}

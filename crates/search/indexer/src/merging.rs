@@ -1,0 +1,76 @@
+//! The thread that merges segments, and checks their files.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_keyspace::Data;
+use aryavarth_postings::{Destination, PostingsError, SegmentName};
+
+use crate::background::Background;
+use crate::error::IndexerError;
+use crate::indexer::Indexer;
+use crate::live::LiveIndex;
+use crate::moment::Uncommitted;
+
+const INTERVAL: Duration = Duration::from_millis(250);
+/// Delay after the disk has refused a segment.
+const ERROR_DELAY: Duration = Duration::from_secs(2);
+/// Bytes that are checked in each interval without a merge.
+const SCRUBBED: usize = 256 << 10;
+
+/// Works until the server stops.
+pub fn keep_merging(data: &Data, indexer: &Indexer) {
+    let background = Background { data, uncommitted: &Uncommitted::default() };
+    let (mut paused_until, mut is_failing, mut scrub) = (Duration::ZERO, false, Scrub::default());
+    while !data.shutdown().is_requested() {
+        let folder = indexer.storage().folder().filter(|_| clock::monotonic() >= paused_until);
+        let mut has_merged = false;
+        for (_, index) in indexer.all() {
+            match index.merge(folder.map_or(Destination::Memory, Destination::Folder), &background)
+            {
+                Ok(true) => (has_merged, is_failing) = (true, is_failing && folder.is_none()),
+                // The other thread rebuilds an index that is corrupt.
+                Err(IndexerError::Files(error @ PostingsError::NotWritten { .. })) => {
+                    paused_until = clock::monotonic() + ERROR_DELAY;
+                    if !std::mem::replace(&mut is_failing, true) {
+                        tracing::warn!(index = %index.name.escape_ascii(), %error, "search index not merged");
+                    }
+                }
+                Ok(false) | Err(_) => {}
+            }
+        }
+        if !has_merged {
+            scrub.step(indexer.all().into_iter().map(|(_, index)| index));
+            data.shutdown().is_requested_within(INTERVAL);
+        }
+    }
+}
+
+/// Finds bytes that have changed after their first check. This is where it continues.
+#[derive(Default)]
+struct Scrub {
+    segment: Option<SegmentName>,
+    offset: usize,
+}
+
+impl Scrub {
+    fn step(&mut self, indexes: impl Iterator<Item = Arc<LiveIndex>>) {
+        let mut segments = Vec::from_iter(indexes.flat_map(|index| index.segments()));
+        segments.retain(|segment| segment.name().is_some() && segment.name() >= self.segment);
+        segments.sort_by_key(|segment| segment.name());
+        let mut left = SCRUBBED;
+        for segment in segments {
+            let start = if segment.name() == self.segment { self.offset } else { 0 };
+            let end = segment.bytes().min(start + left);
+            // The segment remembers an error.
+            let _ = segment.verify(start..end);
+            left -= end - start;
+            if left == 0 {
+                *self = Scrub { segment: segment.name(), offset: end };
+                return;
+            }
+        }
+        *self = Scrub::default();
+    }
+}

@@ -1,0 +1,313 @@
+//! Reads documents as of one moment: from a snapshot, and in a transaction from its own writes first.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use aryavarth::{
+    Effect, EntryRef, Keyspace, KeyspaceNumber, Operation, Sequence, Snapshot, UnixMillis, ValueTag,
+};
+use aryavarth_base::heap::Exemption;
+use aryavarth_query::{Content, Schema, Source, Stored, Wanted};
+use aryavarth_topology::Slot;
+use aryavarth_types::blocks::{self, Arrival};
+use aryavarth_types::elements::{self, CollectionId, ElementRef, MainParts, Part};
+use aryavarth_types::hash::Fields;
+use aryavarth_types::json::tree::{self, Totals};
+use aryavarth_types::json::{self, Json};
+use aryavarth_types::types::{ModuleType, ValueType};
+
+use crate::changes::{Changed, Key, covers};
+use crate::error::Result;
+
+/// Memory of a field besides its bytes.
+const OVERHEAD: usize = 80;
+/// The versions of uncommitted records begin here, above all others.
+const FIRST_UNCOMMITTED: u64 = 1 << 62;
+
+pub struct Moment<'m> {
+    pub snapshot: Snapshot,
+    /// That of database 0.
+    pub keyspace: &'m Keyspace,
+    pub elements: &'m Keyspace,
+    /// Not before the snapshot. Keys and fields that expire until then do not exist.
+    pub now: UnixMillis,
+    pub uncommitted: &'m Uncommitted,
+}
+
+/// The newest writes of a transaction, by keyspace and key. `None` is a removal.
+#[derive(Default)]
+pub struct Uncommitted {
+    records: BTreeMap<KeyspaceNumber, BTreeMap<Vec<u8>, Option<Record>>>,
+    count: u64,
+}
+
+struct Record {
+    value: Vec<u8>,
+    tag: ValueTag,
+    version: Sequence,
+    expires_at: Option<UnixMillis>,
+}
+
+impl Uncommitted {
+    /// Adds the next write.
+    pub fn add(&mut self, Operation { keyspace, key, effect }: Operation<'_>) {
+        self.count += 1;
+        let version = Sequence(FIRST_UNCOMMITTED + self.count);
+        let record = match effect {
+            Effect::Set { value, tag, expires_at } => {
+                Some(Record { value: value.to_vec(), tag, version, expires_at })
+            }
+            Effect::Remove => None,
+        };
+        self.records.entry(keyspace).or_default().insert(key.to_vec(), record);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.records.is_empty()
+    }
+
+    fn keys(&self) -> impl Iterator<Item = (KeyspaceNumber, &[u8])> {
+        let keyspaces = self.records.iter();
+        keyspaces.flat_map(|(number, records)| records.keys().map(|key| (*number, &**key)))
+    }
+}
+
+/// The fields of a hash that were read so far, and their first deadline.
+struct Gathered<'c> {
+    fields: Vec<(Vec<u8>, Vec<u8>)>,
+    deadline: Option<UnixMillis>,
+    charge: &'c mut dyn FnMut(usize) -> bool,
+    /// Whether `charge` has accepted all bytes so far.
+    is_complete: bool,
+}
+
+impl Gathered<'_> {
+    fn may_copy(&mut self, bytes: usize) -> bool {
+        self.is_complete = self.is_complete && (self.charge)(bytes);
+        self.is_complete
+    }
+
+    fn add(&mut self, name: &[u8], value: &[u8], deadline: Option<UnixMillis>) {
+        if self.may_copy(name.len() + value.len() + OVERHEAD) {
+            self.fields.push((name.to_vec(), value.to_vec()));
+        }
+        self.deadline = self.deadline.into_iter().chain(deadline).min();
+    }
+}
+
+/// What the record of a key contains.
+enum Found {
+    Other,
+    /// Its fields were gathered.
+    SmallHash,
+    LargeHash(CollectionId),
+    Json(Vec<u8>),
+    LargeJson(CollectionId, Totals),
+}
+
+/// Whether a record is a document of such an index.
+pub(crate) fn is_document(source: Source, entry: &EntryRef<'_>) -> bool {
+    match source {
+        Source::Hash => ValueType::of(entry.tag, entry.value) == Some(ValueType::Hash),
+        Source::Json => {
+            ValueType::of(entry.tag, entry.value)
+                == Some(ValueType::Module(ModuleType::of::<Json>()))
+        }
+    }
+}
+
+impl Moment<'_> {
+    /// The document at a key, if it has this type. `charge` is asked before bytes are copied. If it refuses,
+    /// the document has no content.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub fn document(
+        &self,
+        key: &[u8],
+        source: Source,
+        wanted: Wanted<'_>,
+        charge: &mut dyn FnMut(usize) -> bool,
+    ) -> Result<Option<Stored>> {
+        let mut gathered =
+            Gathered { fields: Vec::new(), deadline: None, charge, is_complete: true };
+        let found = self.read(self.keyspace, key, |entry| {
+            (gathered.fields, gathered.deadline) = (Vec::new(), entry.expires_at);
+            (self.open(&entry, source, wanted, &mut gathered), entry.version)
+        })?;
+        let Some((found, version)) = found else { return Ok(None) };
+        if let Found::LargeHash(id) = found {
+            self.gather(id, wanted, &mut gathered)?;
+        }
+        let content = match found {
+            Found::Other => return Ok(None),
+            Found::SmallHash | Found::LargeHash(_) => Content::Hash(gathered.fields),
+            Found::Json(text) => Content::Json(text),
+            Found::LargeJson(id, totals) => Content::Json(self.text(id, totals, &mut gathered)?),
+        };
+        let content = gathered.is_complete.then_some(content);
+        let (deadline, slot) = (gathered.deadline.map(|at| at.0), Slot::of(key).number());
+        Ok(Some(Stored { content, order: version.0, deadline, slot }))
+    }
+
+    fn open(
+        &self,
+        entry: &EntryRef<'_>,
+        source: Source,
+        wanted: Wanted<'_>,
+        gathered: &mut Gathered<'_>,
+    ) -> Found {
+        if !is_document(source, entry) {
+            return Found::Other;
+        }
+        if let Some(text) = json::text_of(entry.tag, entry.value) {
+            return Found::Json(if gathered.may_copy(text.len()) {
+                text.to_vec()
+            } else {
+                Vec::new()
+            });
+        }
+        if source == Source::Json {
+            let root = Totals::of_record(entry.tag, entry.value);
+            return root.map_or(Found::Other, |(id, totals)| Found::LargeJson(id, totals));
+        }
+        if let Some(id) = CollectionId::of_record(entry.tag, entry.value) {
+            return Found::LargeHash(id);
+        }
+        for field in Fields::of(entry.value, self.now) {
+            if !matches!(wanted, Wanted::Fields(names) if !names.contains(&field.name)) {
+                gathered.add(field.name, field.value, field.deadline);
+            }
+        }
+        Found::SmallHash
+    }
+
+    /// Malformed nodes give an empty text, which is no JSON. So only this key fails, not the index.
+    fn text(
+        &self,
+        id: CollectionId,
+        totals: Totals,
+        gathered: &mut Gathered<'_>,
+    ) -> Result<Vec<u8>> {
+        if !gathered.may_copy(tree::Gathered::memory(totals) + totals.length) {
+            return Ok(Vec::new());
+        }
+        let mut nodes = tree::Gathered::new(totals);
+        self.each_element(tree::Gathered::keys(id), |node, _| {
+            nodes.add(node);
+            true
+        })?;
+        Ok(nodes.text().unwrap_or_default())
+    }
+
+    /// Reads the fields of a large hash, in the order of insertion if that is known.
+    fn gather(
+        &self,
+        id: CollectionId,
+        wanted: Wanted<'_>,
+        gathered: &mut Gathered<'_>,
+    ) -> Result<()> {
+        let mut arrivals = Vec::new();
+        let mut add = |field: ElementRef<'_>, arrival| {
+            let name = elements::name(field.suffix());
+            match elements::split_deadline(field.value) {
+                _ if field.is_in(Part::Names) => gathered.add(name, field.value, None),
+                Some((at, value)) if at > self.now => gathered.add(name, value, Some(at)),
+                _ => {}
+            }
+            arrivals.resize(gathered.fields.len(), arrival);
+            gathered.is_complete
+        };
+        for part in [Part::Names, Part::Expiring] {
+            let Wanted::Fields(names) = wanted else {
+                self.each_element(id.range(MainParts::only(part)), &mut add)?;
+                continue;
+            };
+            for key in names.iter().map(|name| id.named_key(part, name)) {
+                let behind = [&key[..], &[0]].concat();
+                self.each_element(key..behind, &mut add)?;
+            }
+        }
+        let mut fields: Vec<_> = arrivals.into_iter().zip(gathered.fields.drain(..)).collect();
+        fields.sort_by_key(|(arrival, _)| *arrival);
+        gathered.fields.extend(fields.into_iter().map(|(_, field)| field));
+        Ok(())
+    }
+
+    /// The keys of an index that the transaction has written.
+    pub(crate) fn uncommitted_keys(&self, schema: &Schema) -> Result<Vec<Key>> {
+        let wanted = |(keyspace, key): (_, &[u8])| {
+            (keyspace == self.keyspace.number() && covers(schema, key)).then(|| Key::from(key))
+        };
+        let mut keys = Vec::new();
+        for changed in BTreeSet::from_iter(self.uncommitted.keys().filter_map(Changed::of)) {
+            keys.extend(match changed {
+                Changed::Key(keyspace, key) => wanted((keyspace, &key)),
+                Changed::Collection(id) => {
+                    let owner = id.key(Part::Owner, &[]);
+                    self.read(self.elements, &owner, |it| wanted(elements::read_owner(it.value)?))?
+                        .flatten()
+                }
+            });
+        }
+        Ok(keys)
+    }
+
+    fn read<R>(
+        &self,
+        keyspace: &Keyspace,
+        key: &[u8],
+        mut take: impl FnMut(EntryRef<'_>) -> R,
+    ) -> Result<Option<R>> {
+        let mut take = |entry: EntryRef<'_>| {
+            entry.expires_at.is_none_or(|at| at > self.now).then(|| take(entry))
+        };
+        let number = keyspace.number();
+        Ok(match self.uncommitted.records.get(&number).and_then(|records| records.get(key)) {
+            None => {
+                // A lookup may fill the record cache, which has a budget of its own.
+                let exemption = Exemption::begin();
+                let take = |entry: EntryRef<'_>| exemption.except(|| take(entry));
+                self.snapshot.read_entry(keyspace, key, take)?.flatten()
+            }
+            Some(None) => None,
+            Some(&Some(Record { ref value, tag, version, expires_at })) => {
+                take(EntryRef { keyspace: number, key, value, tag, version, expires_at })
+            }
+        })
+    }
+
+    /// Calls `show` with each element, until it returns false. A malformed block has none.
+    fn each_element(
+        &self,
+        range: Range<Vec<u8>>,
+        mut show: impl FnMut(ElementRef<'_>, Arrival) -> bool,
+    ) -> Result<()> {
+        let mut unpack = |key: &[u8], tag, value: &[u8]| {
+            let mut wants_more = true;
+            blocks::each_element(ElementRef { key, value }, tag, |element, arrival| {
+                let is_outside = !(&range.start[..]..&range.end[..]).contains(&element.key);
+                wants_more = wants_more && (is_outside || show(element, arrival));
+            });
+            wants_more
+        };
+        let newer = self.uncommitted.records.get(&self.elements.number());
+        let first = blocks::find(&self.snapshot, self.elements, &range.start)?;
+        let mut stored = self.snapshot.range(self.elements, &first[..]..&range.end[..]);
+        while let Some(entry) = stored.next_ref()? {
+            let is_current = !newer.is_some_and(|newer| newer.contains_key(entry.key));
+            if is_current && !unpack(entry.key, entry.tag, entry.value) {
+                return Ok(());
+            }
+        }
+        let Some(newer) = newer else { return Ok(()) };
+        let part = elements::part_prefix(&range.start).to_vec();
+        let across = newer.range(part..range.start.clone()).rfind(|(_, record)| record.is_some());
+        for (key, record) in across.into_iter().chain(newer.range(range.clone())) {
+            if record.as_ref().is_some_and(|record| !unpack(key, record.tag, &record.value)) {
+                break;
+            }
+        }
+        Ok(())
+    }
+}

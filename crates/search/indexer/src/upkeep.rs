@@ -1,0 +1,196 @@
+//! The background work on all indexes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_keyspace::Data;
+
+use crate::Definition;
+use crate::indexer::Indexer;
+use crate::live::LiveIndex;
+use crate::storage::Storage;
+use crate::supervisor::Supervisor;
+
+/// How long a dropped index is kept. Some applications drop and create their index at each start.
+const KEPT: Duration = Duration::from_secs(60);
+/// Maximum number of dropped indexes that are kept.
+const MAX_KEPT: usize = 8;
+/// Delay after an error, and before an index that was too large or has failed begins again.
+const ERROR_DELAY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(300);
+/// Minimum time between two saves of a graph: if it is complete, and if it is still being built.
+const SAVE_INTERVAL: Duration = Duration::from_secs(5);
+const BUSY_SAVE_INTERVAL: Duration = Duration::from_secs(60);
+/// A graph is saved after at least so many changes, and one for each hundred documents.
+const FEWEST_CHANGES: u64 = 1000;
+/// Minimum time between two checkpoints.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What the background thread remembers. Times are of the monotonic clock.
+#[derive(Default)]
+pub struct Upkeep {
+    notes: BTreeMap<u128, Notes>,
+    last_sweep: Option<Duration>,
+    /// When `follow` was first called, and the number of indexes then.
+    start: Option<(Duration, usize)>,
+    last_checkpoint: Duration,
+    /// Whether the last checkpoint has failed. Only the first error is logged.
+    is_failing: bool,
+}
+
+#[derive(Default)]
+struct Notes {
+    last_defined: Duration,
+    last_retry: Duration,
+    paused_until: Duration,
+    /// Whether the last step has failed. Only the first error is logged.
+    is_failing: bool,
+    last_save: Duration,
+    saved_changes: u64,
+}
+
+impl Upkeep {
+    /// Begins the indexes of new definitions, and removes those that were dropped a while ago.
+    pub fn follow<'d>(
+        &mut self,
+        indexer: &Indexer,
+        definitions: impl Iterator<Item = &'d Definition>,
+        memory_limit: usize,
+        now: Duration,
+    ) {
+        let defined: BTreeSet<_> =
+            definitions.inspect(|it| _ = indexer.index(it)).map(|it| it.id).collect();
+        let (start, saved) = *self.start.get_or_insert_with(|| (now, indexer.all().len()));
+        // A node may not know the definitions of its saved indexes yet.
+        if self.notes.is_empty()
+            && defined.is_empty()
+            && indexer.all().len() == saved
+            && now - start < KEPT
+        {
+            return;
+        }
+        let new =
+            || Notes { last_defined: now, last_retry: now, last_save: now, ..Notes::default() };
+        let mut dropped = Vec::new();
+        for (id, index) in indexer.all() {
+            let notes = self.notes.entry(id).or_insert_with(new);
+            match defined.contains(&id) {
+                true => notes.last_defined = now,
+                false => dropped.push((now - notes.last_defined, id)),
+            }
+            if now - notes.last_retry > RETRY_DELAY {
+                notes.last_retry = now;
+                index.retry();
+            }
+        }
+        dropped.sort_unstable();
+        for (number, (age, id)) in dropped.into_iter().enumerate() {
+            if age > KEPT || number >= MAX_KEPT || indexer.memory() > memory_limit / 2 {
+                indexer.remove(id);
+            }
+        }
+        let all = indexer.all();
+        if all.len() < self.notes.len() {
+            all.iter().for_each(|(_, index)| index.retry());
+        }
+        // A small index may have grown beyond the limit. The largest one makes room for it.
+        // Not while a dropped index, or one that is being built, may give way instead.
+        let is_lasting = |(id, index): &(u128, Arc<LiveIndex>)| {
+            !index.status().is_building() && defined.contains(id)
+        };
+        if indexer.memory() > memory_limit
+            && all.iter().all(is_lasting)
+            && let Some((_, largest)) = all.iter().max_by_key(|(_, index)| index.usage.memory())
+        {
+            largest.try_evict(memory_limit);
+        }
+        self.notes.retain(|id, _| all.binary_search_by_key(id, |(known, _)| *known).is_ok());
+        // Not at the start, when a node may not know its definitions yet.
+        if now - *self.last_sweep.get_or_insert(now) > RETRY_DELAY
+            && !indexer.storage().is_stopped()
+        {
+            self.last_sweep = Some(now);
+            indexer.storage().graphs.retain(all.iter().map(|(_, index)| &*index.name));
+        }
+    }
+
+    /// Does one step for each index. Returns whether there was work.
+    pub fn work(
+        &mut self,
+        indexer: &Indexer,
+        supervisor: &dyn Supervisor<'_>,
+        now: Duration,
+    ) -> bool {
+        // Searches and checkpoints report an error.
+        let _ = indexer.changes().deliver(supervisor.data());
+        if now - self.last_checkpoint > CHECKPOINT_INTERVAL {
+            self.checkpoint(indexer, supervisor.data());
+        }
+        let mut has_worked = false;
+        for (id, index) in indexer.all() {
+            let Some(notes) = self.notes.get_mut(&id).filter(|it| it.paused_until <= now) else {
+                continue;
+            };
+            let outcome = index.work(supervisor);
+            if let Err(error) = &outcome {
+                notes.paused_until = now + ERROR_DELAY;
+                // An unreadable record stalls the index, and must not keep all clients away.
+                if matches!(error, crate::IndexerError::Store(it) if !matches!(it, aryavarth::Error::SnapshotEnded))
+                {
+                    indexer.note_started();
+                }
+                if !notes.is_failing && matches!(error, crate::IndexerError::Store(_)) {
+                    tracing::warn!(index = %index.name.escape_ascii(), %error, "indexing stalled");
+                }
+            }
+            notes.is_failing = outcome.is_err();
+            let is_busy = outcome.unwrap_or(false);
+            if now - notes.last_save > if is_busy { BUSY_SAVE_INTERVAL } else { SAVE_INTERVAL } {
+                notes.last_save = now;
+                notes.save(indexer.storage(), &index);
+            }
+            has_worked |= is_busy;
+        }
+        has_worked
+    }
+
+    fn checkpoint(&mut self, indexer: &Indexer, data: &Data) {
+        let outcome = indexer.save(data);
+        self.last_checkpoint = clock::monotonic();
+        if let (false, Err(error)) =
+            (std::mem::replace(&mut self.is_failing, outcome.is_err()), outcome)
+        {
+            tracing::warn!(%error, "search indexes not saved: a restart takes longer");
+        }
+    }
+
+    /// Saves the indexes before a shutdown.
+    pub fn end(mut self, indexer: &Indexer, data: &Data) {
+        self.checkpoint(indexer, data);
+        for (id, index) in indexer.all() {
+            self.notes.entry(id).or_default().save(indexer.storage(), &index);
+        }
+    }
+}
+
+impl Notes {
+    fn save(&mut self, storage: &Storage, live: &LiveIndex) {
+        if storage.is_stopped() {
+            return;
+        }
+        let saved = live.if_complete(|index| {
+            let documents = index.documents();
+            let changes = index.graph_changes();
+            let is_due =
+                changes.abs_diff(self.saved_changes) >= FEWEST_CHANGES.max(documents / 100);
+            is_due.then(|| (storage.graphs.write(&live.name, index), changes))
+        });
+        let Some((outcome, changes)) = saved.flatten() else { return };
+        self.saved_changes = changes;
+        if let Err(error) = outcome {
+            tracing::warn!(index = %live.name.escape_ascii(), %error, "graph not saved: a restart builds it again");
+        }
+    }
+}

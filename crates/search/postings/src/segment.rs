@@ -1,0 +1,131 @@
+//! Documents in files that never change.
+
+use std::fmt::Display;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use aryavarth_base::heap::HeapMeter;
+use tantivy::InvertedIndexReader;
+use tantivy::directory::FileHandle;
+use tantivy::positions::PositionReader;
+use tantivy::postings::TermInfo;
+
+use crate::columns::{Column, ColumnTable};
+use crate::error::{PostingsError, Result};
+use crate::files::{CheckedFile, Claim, EXTENSIONS, Folder, SegmentName};
+use crate::library;
+
+/// The places of these files in [`EXTENSIONS`].
+const POSITIONS: usize = 2;
+const COLUMNS: usize = 3;
+
+pub struct Segment {
+    pub(crate) reader: Arc<InvertedIndexReader>,
+    files: Vec<Arc<CheckedFile>>,
+    table: ColumnTable,
+    /// `None` if the files are in memory.
+    claim: Option<Claim>,
+    is_synced: AtomicBool,
+    memory: usize,
+}
+
+impl Segment {
+    /// Opens a segment that was [synced](Segment::sync). Of its files, this reads only the dictionary.
+    pub fn open(folder: &Arc<Folder>, name: SegmentName) -> Result<Segment> {
+        Ok(Segment { is_synced: true.into(), ..Segment::of_claim(folder.claim(name))? })
+    }
+
+    pub(crate) fn of_claim(claim: Claim) -> Result<Segment> {
+        let files = EXTENSIONS.iter().map(|it| CheckedFile::open(claim.disk(), claim.path(it)));
+        let segment = Segment::of_files(files)?;
+        Ok(Segment { claim: Some(claim), ..segment })
+    }
+
+    pub(crate) fn of_files(files: impl Iterator<Item = Result<CheckedFile>>) -> Result<Segment> {
+        let mut meter = HeapMeter::start();
+        let files: Vec<_> = files.map(|file| file.map(Arc::new)).collect::<Result<_>>()?;
+        let reader = library::open(&files).map_err(|error| fail(&files, error))?;
+        let table = ColumnTable::read(&files[COLUMNS])?;
+        Ok(Segment {
+            reader,
+            files,
+            table,
+            claim: None,
+            is_synced: false.into(),
+            memory: meter.used(),
+        })
+    }
+
+    /// `None` if the segment is in memory.
+    pub fn name(&self) -> Option<SegmentName> {
+        self.claim.as_ref().map(|claim| claim.name)
+    }
+
+    pub fn documents(&self) -> u32 {
+        self.table.documents
+    }
+
+    pub fn terms(&self) -> usize {
+        self.reader.terms().num_terms()
+    }
+
+    /// The length of its files.
+    pub fn bytes(&self) -> usize {
+        self.files.iter().map(|file| file.length()).sum()
+    }
+
+    /// Its heap memory, in bytes.
+    pub fn memory(&self) -> usize {
+        self.memory
+    }
+
+    pub fn sync(&self) -> Result<()> {
+        if !self.is_synced.load(Relaxed) {
+            self.files.iter().try_for_each(|file| file.sync())?;
+            self.claim.iter().try_for_each(Claim::sync).map_err(|error| self.fail(error))?;
+            self.is_synced.store(true, Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Checks a range of its [bytes](Segment::bytes) again.
+    pub fn verify(&self, mut range: Range<usize>) -> Result<()> {
+        for file in &self.files {
+            file.verify(range.clone())?;
+            range =
+                range.start.saturating_sub(file.length())..range.end.saturating_sub(file.length());
+        }
+        Ok(())
+    }
+
+    /// The first error of a read. Results of reads are valid only if this is `None` afterwards.
+    pub fn corruption(&self) -> Option<PostingsError> {
+        self.files.iter().find_map(|file| file.corruption())
+    }
+
+    /// Marks the segment as corrupt.
+    pub fn fail(&self, detail: impl Display) -> PostingsError {
+        fail(&self.files, detail)
+    }
+
+    pub(crate) fn positions(&self, term: &TermInfo) -> Result<PositionReader> {
+        // The only field begins its file.
+        let bytes = self.files[POSITIONS].read_bytes(term.positions_range.clone());
+        bytes.and_then(PositionReader::open).map_err(|error| self.fail(error))
+    }
+
+    pub(crate) fn columns(&self) -> usize {
+        self.table.columns()
+    }
+
+    pub(crate) fn column(&self, number: usize) -> Result<Column<'_>> {
+        self.table.column(&self.files[COLUMNS], number)
+    }
+}
+
+/// An error of the library does not name its file.
+fn fail(files: &[Arc<CheckedFile>], detail: impl Display) -> PostingsError {
+    files.iter().find_map(|file| file.corruption()).unwrap_or_else(|| files[0].fail(detail))
+}

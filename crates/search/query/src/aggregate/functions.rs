@@ -1,0 +1,155 @@
+//! The functions of expressions. Most return null for an argument of the wrong type.
+
+use std::borrow::Cow;
+use std::ops::RangeInclusive;
+
+use aryavarth_types::geo::Point;
+
+use super::expression::{Expression, truth};
+use super::time;
+use crate::budget::Memory;
+use crate::document::point;
+use crate::error::{Result, invalid, limit, quoted};
+use crate::row::{Row, Value};
+use crate::text::lower_case;
+
+/// Maximum memory of the arguments of a call, in bytes. No result is much longer.
+const MAX_BYTES: usize = 16 << 20;
+/// Maximum number of parts that `split` returns, as in Redis.
+const MAX_PARTS: usize = 1024;
+
+pub(super) type Arguments<'a> = &'a [Cow<'a, Value>];
+type Body = fn(Arguments<'_>) -> Option<Value>;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Function(Body);
+
+/// The name, the number of arguments, and the body.
+const FUNCTIONS: &[(&str, RangeInclusive<usize>, Body)] = &[
+    ("exists", 1..=1, |it| Some(truth(*it[0].operand() != Value::Null))),
+    ("case", 3..=3, |it| Some(it[if it[0].is_true() { 1 } else { 2 }].clone().into_owned())),
+    ("abs", 1..=1, |it| math(it, f64::abs)),
+    ("ceil", 1..=1, |it| math(it, f64::ceil)),
+    ("floor", 1..=1, |it| math(it, f64::floor)),
+    ("log", 1..=1, |it| math(it, f64::ln)),
+    ("log2", 1..=1, |it| math(it, f64::log2)),
+    ("exp", 1..=1, |it| math(it, f64::exp)),
+    ("sqrt", 1..=1, |it| math(it, f64::sqrt)),
+    ("to_number", 1..=1, |it| it[0].number().map(Value::Number)),
+    ("to_str", 1..=1, |it| Some(Value::Text(it[0].text()?.into_owned()))),
+    ("lower", 1..=1, |it| Some(Value::Text(lower_case(it[0].text()?.into_owned())))),
+    ("upper", 1..=1, |it| {
+        Some(Value::Text(String::from_utf8_lossy(&it[0].text()?).to_uppercase().into()))
+    }),
+    ("strlen", 1..=1, |it| Some(Value::Number(it[0].text()?.len() as f64))),
+    ("startswith", 2..=2, |it| Some(truth(it[0].text()?.starts_with(&it[1].text()?)))),
+    ("contains", 2..=2, contains),
+    ("substr", 3..=3, substring),
+    ("format", 1..=usize::MAX, format),
+    ("split", 1..=3, split),
+    ("geodistance", 2..=4, geo_distance),
+    ("timefmt", 1..=2, time::format),
+    ("parsetime", 2..=2, time::parse),
+    ("minute", 1..=1, |it| time::rounded(it, 60)),
+    ("hour", 1..=1, |it| time::rounded(it, 3600)),
+    ("day", 1..=1, |it| time::rounded(it, 86_400)),
+    ("month", 1..=1, time::month),
+    ("dayofweek", 1..=1, time::day_of_week),
+    ("dayofmonth", 1..=1, time::day_of_month),
+    ("dayofyear", 1..=1, time::day_of_year),
+    ("monthofyear", 1..=1, time::month_of_year),
+    ("year", 1..=1, time::year),
+];
+
+impl Function {
+    pub fn find(name: &[u8], arguments: usize, offset: usize) -> Result<Function> {
+        let found =
+            FUNCTIONS.iter().find(|(known, ..)| known.as_bytes().eq_ignore_ascii_case(name));
+        let why = match found {
+            Some((_, arity, body)) if arity.contains(&arguments) => return Ok(Function(*body)),
+            Some(_) => "Invalid number of arguments for",
+            None => "Unknown function name",
+        };
+        Err(invalid(format!("{why} '{}' at offset {offset}", quoted(name))))
+    }
+
+    pub fn call(self, arguments: &[Expression], row: &Row, memory: &dyn Memory) -> Result<Value> {
+        let (mut values, mut bytes) = (Vec::new(), 0);
+        for argument in arguments {
+            let value = argument.value(row, memory)?;
+            bytes += value.memory();
+            limit(bytes, MAX_BYTES, "bytes in the arguments of a function")?;
+            values.push(value);
+        }
+        // Some functions look at each character.
+        memory.spend(1 + bytes / 32)?;
+        Ok((self.0)(&values).unwrap_or_default())
+    }
+}
+
+fn math(arguments: Arguments<'_>, function: fn(f64) -> f64) -> Option<Value> {
+    Some(Value::Number(arguments[0].number().map_or(f64::NAN, function)))
+}
+
+/// The number of occurrences.
+fn contains(arguments: Arguments<'_>) -> Option<Value> {
+    let (text, part) = (arguments[0].text()?, arguments[1].text()?);
+    let count = String::from_utf8_lossy(&text).matches(&*String::from_utf8_lossy(&part)).count();
+    Some(Value::Number(count as f64))
+}
+
+/// A negative offset or length counts from the end.
+fn substring(arguments: Arguments<'_>) -> Option<Value> {
+    let text = arguments[0].text()?;
+    let from_end = |number: f64, length: usize| match number < 0.0 {
+        true => length.saturating_sub(-number as usize),
+        false => length.min(number as usize),
+    };
+    let rest = &text[from_end(arguments[1].number()?, text.len())..];
+    Some(Value::Text(rest[..from_end(arguments[2].number()?, rest.len())].to_vec()))
+}
+
+/// Replaces each `%s` by the next argument.
+fn format(arguments: Arguments<'_>) -> Option<Value> {
+    let (pattern, mut values) = (arguments[0].text()?, arguments[1..].iter());
+    let (mut text, mut bytes) = (Vec::new(), pattern.iter());
+    while let Some(byte) = bytes.next() {
+        match (byte, if *byte == b'%' { bytes.next() } else { None }) {
+            (b'%', Some(b's')) => {
+                text.extend(values.next()?.text().as_deref().unwrap_or(b"(null)"))
+            }
+            (b'%', Some(b'%')) => text.push(b'%'),
+            (b'%', _) => return None,
+            _ => text.push(*byte),
+        }
+    }
+    Some(Value::Text(text))
+}
+
+/// `split(text, separators, characters to strip)`
+fn split(arguments: Arguments<'_>) -> Option<Value> {
+    let set = |place: usize, default: &'static [u8]| {
+        let bytes = arguments.get(place).map_or(Some(default.into()), |it| it.text())?;
+        let mut set = [false; 256];
+        bytes.iter().for_each(|byte| set[usize::from(*byte)] = true);
+        Some(move |byte: &u8| set[usize::from(*byte)])
+    };
+    let (text, is_separator, is_stripped) = (arguments[0].text()?, set(1, b",")?, set(2, b" ")?);
+    let parts = text.split(is_separator).filter_map(|part| {
+        let first = part.iter().position(|byte| !is_stripped(byte))?;
+        let last = part.iter().rposition(|byte| !is_stripped(byte))?;
+        Some(Value::Text(part[first..=last].to_vec()))
+    });
+    Some(Value::List(parts.take(MAX_PARTS).collect()))
+}
+
+/// In meters, rounded to centimeters. A place is a text, or two numbers.
+fn geo_distance(arguments: Arguments<'_>) -> Option<Value> {
+    let mut values = arguments.iter();
+    let mut place = || match values.next()?.operand() {
+        Value::Number(longitude) => Point::new(*longitude, values.next()?.number()?),
+        other => point(&other.text()?).ok(),
+    };
+    let meters = place().zip(place()).map_or(f64::NAN, |(one, other)| one.distance(other));
+    Some(Value::Number((meters * 100.0).round() / 100.0))
+}

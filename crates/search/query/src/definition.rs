@@ -1,0 +1,102 @@
+//! The definition of an index: an entry of the catalog whose schema is valid.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use aryavarth_base::containment::contain;
+use aryavarth_resp::{Args, OwnedRequest};
+use aryavarth_types::catalog::IndexEntry;
+use aryavarth_vectors::VectorIndex;
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::schema::FieldKind;
+use crate::{Schema, SearchError};
+
+/// Maximum length of a name or an alias, in bytes.
+const LONGEST_NAME: usize = 1024;
+/// Maximum length of a definition, in bytes. A worker parses it.
+const MAX_BYTES: usize = 64 << 10;
+
+#[derive(Clone)]
+pub struct Definition {
+    pub name: Vec<u8>,
+    pub aliases: BTreeSet<Vec<u8>>,
+    /// The arguments of `FT.CREATE` after the name.
+    pub words: OwnedRequest,
+    pub schema: Arc<Schema>,
+    /// A hash of the name and the words.
+    pub id: u128,
+}
+
+impl fmt::Debug for Definition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Definition({})", self.name.escape_ascii())
+    }
+}
+
+impl Definition {
+    /// # Errors
+    /// If the words are no valid schema, or the name is too long.
+    pub fn new(name: &[u8], words: OwnedRequest) -> Result<Definition, SearchError> {
+        Definition::check_name(name)?;
+        Definition::check_length(words.args())?;
+        let parse = || {
+            let schema = Arc::new(Schema::parse(words.args())?);
+            // Each node creates empty graphs, outside of contained work.
+            for field in &schema.fields {
+                if let FieldKind::Vector(vector) = field.kind {
+                    VectorIndex::new(vector.shape);
+                }
+            }
+            Ok(schema)
+        };
+        let schema = contain("schema", parse).map_err(|it| SearchError::Host(it.to_string()))??;
+        let id = hash([name].into_iter().chain(words.args().iter()));
+        Ok(Definition { name: name.to_vec(), aliases: BTreeSet::new(), words, schema, id })
+    }
+
+    /// # Errors
+    /// If a name or an alias is too long.
+    pub fn check_name(name: &[u8]) -> Result<(), SearchError> {
+        let error =
+            SearchError::Limit { what: "bytes in the name of an index", most: LONGEST_NAME };
+        if name.len() > LONGEST_NAME { Err(error) } else { Ok(()) }
+    }
+
+    /// # Errors
+    /// If the words are too long for a definition.
+    pub fn check_length(words: Args<'_>) -> Result<(), SearchError> {
+        let error =
+            SearchError::Limit { what: "bytes in the definition of an index", most: MAX_BYTES };
+        if words.bytes() + words.len() > MAX_BYTES { Err(error) } else { Ok(()) }
+    }
+
+    /// A hash of the name and the prefixes, which decide who may read the index. `FT.ALTER` keeps it.
+    pub fn scope(&self) -> u128 {
+        let prefixes = self.schema.prefixes.iter().map(Vec::as_slice);
+        hash([&*self.name].into_iter().chain(prefixes))
+    }
+
+    pub fn to_entry(&self) -> IndexEntry {
+        let words = self.words.args().iter().map(Vec::from).collect();
+        IndexEntry { name: self.name.clone(), aliases: self.aliases.clone(), words }
+    }
+
+    /// # Errors
+    /// As [`new`](Definition::new), or if an alias is too long.
+    pub fn of_entry(entry: &IndexEntry) -> Result<Definition, SearchError> {
+        entry.aliases.iter().try_for_each(|alias| Definition::check_name(alias))?;
+        let words = OwnedRequest::of(entry.words.iter().map(Vec::as_slice));
+        Ok(Definition { aliases: entry.aliases.clone(), ..Definition::new(&entry.name, words)? })
+    }
+}
+
+fn hash<'w>(words: impl Iterator<Item = &'w [u8]>) -> u128 {
+    let mut hasher = Xxh3::new();
+    for word in words {
+        hasher.update(&word.len().to_le_bytes());
+        hasher.update(word);
+    }
+    hasher.digest128()
+}

@@ -1,0 +1,409 @@
+//! Turns the content of a key into the values of the fields of a schema.
+
+use std::cell::{Cell, OnceCell};
+use std::collections::BTreeSet;
+
+use aryavarth_jsonpath::{Budget, Need, Value as Json};
+use aryavarth_types::geo::Point;
+
+use crate::budget::{BYTES_OF_UNIT, CHECK_INTERVAL, Memory};
+use crate::error::{SearchError, quoted};
+use crate::row::{Row, Value, lookup_cost};
+use crate::schema::{Field, FieldKind, FieldNumber, Flag, Schema, Selector, Source, VectorField};
+use crate::term_list::TermList;
+use crate::text::{self, Language, lower_case};
+use crate::words::parse_number;
+
+/// Maximum length of all indexed values of a key, in bytes. No search runs while a key is indexed, and
+/// many fields can have the same value.
+const MAX_INDEXED: usize = 16 << 20;
+/// By how many bytes the matches of a path may be longer than their document.
+const MAX_REPEATED: usize = 16 << 20;
+/// Maximum memory of a parsed JSON document, in bytes.
+const LARGEST_TREE: usize = 256 << 20;
+/// Up to this length in bytes, the tree of a document takes less than 2 MiB, and is measured afterwards.
+const SHORT_DOCUMENT: usize = 8 << 10;
+/// The steps that the paths in a document may take: so many, and some more for each byte.
+const FREE_STEPS: usize = 1_000_000;
+const STEPS_OF_BYTE: usize = 16;
+/// A float has each integer below this.
+const EXACT_INTEGERS: f64 = (1_u64 << 53) as f64;
+
+/// Why a document does not fit its schema.
+type Extracted<T> = Result<T, String>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Content {
+    Hash(Vec<(Vec<u8>, Vec<u8>)>),
+    /// The text of the document.
+    Json(Vec<u8>),
+}
+
+/// A key as the store has it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stored {
+    /// `None` if it is too large to be copied.
+    pub content: Option<Content>,
+    /// Of results with the same rank, the one with the lower number is first.
+    pub order: u64,
+    /// When the key or one of its fields expires next. The key must be read again then.
+    pub deadline: Option<u64>,
+    /// The hash slot of the key.
+    pub slot: u16,
+}
+
+/// The values of one field.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Values {
+    Missing,
+    /// The words of each text, or a list with the tags.
+    Terms(Vec<TermList>),
+    Numbers(Vec<f64>),
+    Points(Vec<Point>),
+    Vectors(Vec<Vec<f32>>),
+}
+
+/// All that an index keeps of a key.
+#[derive(Clone, Debug)]
+pub struct Document {
+    /// For each field: its values, and the text by which it is sorted if it is `SORTABLE`.
+    pub fields: Vec<(Values, Option<Vec<u8>>)>,
+    /// The sortable texts and tags for which a request gets another value than their sort key.
+    pub inexact: Vec<FieldNumber>,
+    pub language: Language,
+    pub score: f64,
+}
+
+/// How a value of a JSON document is returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JsonForm {
+    /// The first match. A string has no quotes.
+    First,
+    /// An array of all matches, from dialect 3 on.
+    All,
+}
+
+/// A content whose JSON is parsed when a path needs it.
+pub struct Opened<'m> {
+    pub content: Content,
+    parsed: OnceCell<Extracted<Json>>,
+    /// What is left for all paths in this document.
+    steps: Cell<usize>,
+    memory: &'m dyn Memory,
+    /// Why a path could not be followed, so that a value is missing.
+    pub failure: OnceCell<String>,
+}
+
+impl Content {
+    pub fn source(&self) -> Source {
+        if matches!(self, Content::Hash(_)) { Source::Hash } else { Source::Json }
+    }
+}
+
+impl<'m> Opened<'m> {
+    pub fn new(content: Content, memory: &'m dyn Memory) -> Opened<'m> {
+        let length = if let Content::Json(text) = &content { text.len() } else { 0 };
+        let steps = Cell::new(FREE_STEPS + STEPS_OF_BYTE * length);
+        Opened { content, parsed: OnceCell::new(), steps, memory, failure: OnceCell::new() }
+    }
+
+    fn reserve(&self, bytes: usize) -> Extracted<()> {
+        Ok(self.memory.reserve(bytes)?)
+    }
+
+    fn field(&self, selector: &Selector) -> Option<&[u8]> {
+        let Content::Hash(fields) = &self.content else { return None };
+        self.memory.spend(lookup_cost(fields.len(), &selector.text)).ok()?;
+        fields.iter().find(|(name, _)| *name == selector.text).map(|(_, value)| &**value)
+    }
+
+    fn matches(&self, selector: &Selector) -> Extracted<Vec<&Json>> {
+        let (Content::Json(text), Some(path)) = (&self.content, &selector.path) else {
+            return Ok(Vec::new());
+        };
+        let root = self.parsed.get_or_init(|| {
+            if text.len() > SHORT_DOCUMENT {
+                let size = aryavarth_jsonpath::parsed_size(text);
+                check_length(size, LARGEST_TREE).and_then(|()| self.reserve(size))?;
+            }
+            aryavarth_jsonpath::parse(text).map_err(|error| error.to_string())
+        });
+        let matches = root.as_ref().map_err(String::clone).and_then(|root| {
+            let mut grant = |need| match need {
+                Need::Time => self.memory.spend(CHECK_INTERVAL).is_ok(),
+                Need::Memory(bytes) => self.memory.reserve(bytes).is_ok(),
+            };
+            let mut budget = Budget::new(&mut grant).with_steps_left(self.steps.get());
+            let found = path.select_within(root, &mut budget);
+            let left = budget.steps_left();
+            // A short path asks for no time, but a request can have many.
+            self.memory.spend(self.steps.replace(left).saturating_sub(left) / 16)?;
+            found.map_err(|error| error.to_string())
+        });
+        matches.inspect_err(|why| _ = self.failure.set(why.clone()))
+    }
+
+    /// The text of an array with these matches. A path can match a large value many times.
+    fn list(&self, matches: &[&Json]) -> Option<String> {
+        let whole = if let Content::Json(text) = &self.content { text.len() } else { 0 };
+        let mut list = "[".to_owned();
+        for (number, found) in matches.iter().enumerate() {
+            list.extend((number > 0).then_some(','));
+            list += &aryavarth_jsonpath::to_text(found);
+            let checked = check_length(list.len(), whole + MAX_REPEATED).and(self.reserve(0));
+            checked.map_err(|why| self.failure.set(why)).ok()?;
+        }
+        Some(list + "]")
+    }
+
+    /// The value that clients get. `None` if the document has none.
+    pub fn value(&self, selector: &Selector, form: JsonForm) -> Option<Value> {
+        if let (Content::Json(text), b"$") = (&self.content, &*selector.text) {
+            let list = || [b"[", &**text, b"]"].concat();
+            return Some(Value::Text(if form == JsonForm::All { list() } else { text.clone() }));
+        }
+        if let Some(value) = self.field(selector) {
+            return Some(Value::Text(value.to_vec()));
+        }
+        let matches = self.matches(selector).ok()?;
+        let first = *matches.first()?;
+        let is_bare = selector.is_sortable && matches.len() == 1 && !first.is_array();
+        if form == JsonForm::First || is_bare {
+            return Some(value_of(first));
+        }
+        let item = first.as_array().and_then(|items| items.first()).unwrap_or(first);
+        Some(Value::Json((value_of(item).operand().clone(), self.list(&matches)?.into()).into()))
+    }
+
+    /// The texts, tags, numbers or places of a field. `None` if the document lacks the field.
+    fn scalars(&self, field: &Field, length: &mut Length<'_>) -> Extracted<Option<Vec<Vec<u8>>>> {
+        if let Some(value) = self.field(&field.selector) {
+            length.add(value.len())?;
+            return Ok(Some(vec![value.to_vec()]));
+        }
+        let matches = self.matches(&field.selector)?;
+        let items = matches.iter().flat_map(|found| match found {
+            Json::Array(items) => &items[..],
+            other => std::slice::from_ref(*other),
+        });
+        let mut scalars = Vec::new();
+        for item in items {
+            length.add(1)?;
+            let text = match (item, field.kind) {
+                (Json::Null, _) => continue,
+                (Json::Number(number), FieldKind::Numeric) => number.to_string(),
+                (Json::Bool(yes), FieldKind::Tag { .. }) => yes.to_string(),
+                (Json::String(text), kind) if !matches!(kind, FieldKind::Numeric) => text.clone(),
+                (_, kind) => {
+                    let (kind, name) = (kind.name(), quoted(&field.name));
+                    return Err(format!("Invalid JSON type for the {kind} field `{name}`"));
+                }
+            };
+            length.add(text.len())?;
+            scalars.push(text.into_bytes());
+        }
+        Ok((!matches.is_empty()).then_some(scalars))
+    }
+
+    /// `None` if the document lacks the field.
+    pub fn vectors(
+        &self,
+        selector: &Selector,
+        field: &VectorField,
+    ) -> Extracted<Option<Vec<Vec<f32>>>> {
+        if let Some(bytes) = self.field(selector) {
+            self.memory.spend(bytes.len() / BYTES_OF_UNIT)?;
+            return Ok(Some(vec![field.decode(bytes)?]));
+        }
+        let matches = self.matches(selector)?;
+        check_length(matches.len() * field.shape.dimensions * 4, MAX_INDEXED)?;
+        let vector = |found: &&Json| {
+            self.memory.spend(1 + field.shape.dimensions / 64)?;
+            let items =
+                found.as_array().map(|items| items.iter().map(|it| Some(it.as_f64()? as f32)));
+            let numbers = items.and_then(Iterator::collect);
+            field.check(numbers.ok_or("Invalid JSON type for a VECTOR field")?)
+        };
+        let vectors = matches.iter().filter(|found| !found.is_null()).map(vector);
+        (!matches.is_empty()).then(|| vectors.collect()).transpose()
+    }
+
+    fn text(&self, selector: Option<&Selector>) -> Option<Vec<u8>> {
+        Some(self.value(selector?, JsonForm::First)?.text()?.into_owned())
+    }
+}
+
+/// A number is shown with all its digits. An integer that a float would round stays a text.
+fn value_of(json: &Json) -> Value {
+    let text = match json {
+        Json::Null => return Value::Null,
+        Json::Bool(yes) => return Value::Number(u8::from(*yes).into()),
+        Json::String(text) => return Value::Text(text.clone().into()),
+        other => aryavarth_jsonpath::to_text(other),
+    };
+    let text = Vec::from(text.strip_suffix(".0").unwrap_or(&text));
+    match json.as_f64().filter(|number| json.is_f64() || number.abs() < EXACT_INTEGERS) {
+        Some(number) => Value::Json((Value::Number(number), text).into()),
+        None => Value::Text(text),
+    }
+}
+
+impl From<SearchError> for String {
+    fn from(error: SearchError) -> String {
+        error.to_string()
+    }
+}
+
+/// The length of the values of a key so far.
+struct Length<'m> {
+    bytes: usize,
+    memory: &'m dyn Memory,
+}
+
+impl Length<'_> {
+    /// Counts a value, and checks that there is memory for a copy.
+    fn add(&mut self, bytes: usize) -> Extracted<()> {
+        self.bytes += bytes;
+        match self.bytes > MAX_INDEXED {
+            true => Err(format!("the indexed values have more than {MAX_INDEXED} bytes")),
+            false => Ok(self.memory.reserve(bytes)?),
+        }
+    }
+}
+
+impl Schema {
+    /// Whether searches of an index with this schema can find a key.
+    pub fn indexes(&self, key: &[u8], stored: Stored, memory: &dyn Memory) -> bool {
+        matches!(Document::of_content(self, key, stored.content, memory), Ok(Some(_)))
+    }
+}
+
+impl Document {
+    /// As [`of`](Document::of), for the content of a [`Stored`] key.
+    pub fn of_content(
+        schema: &Schema,
+        key: &[u8],
+        content: Option<Content>,
+        memory: &dyn Memory,
+    ) -> Extracted<Option<Document>> {
+        let content = content.ok_or_else(|| "the key is too large".to_owned());
+        let document = content.and_then(|it| Document::of(schema, key, &Opened::new(it, memory)));
+        // A refusal may look like a missing value, or like a filter that is false.
+        memory.reserve(0)?;
+        document
+    }
+
+    /// `None` if the filter of the schema leaves the key out.
+    pub fn of(schema: &Schema, key: &[u8], opened: &Opened<'_>) -> Extracted<Option<Document>> {
+        let memory = opened.memory;
+        if let Some((_, filter)) = &schema.filter {
+            let (mut row, mut length) = (Row::default(), Length { bytes: 0, memory });
+            for name in BTreeSet::from_iter(filter.properties()) {
+                let value = schema.selector(name).and_then(|it| opened.value(&it, JsonForm::First));
+                length.add(value.as_ref().map_or(0, Value::memory))?;
+                row.fields.push((name.to_vec(), value.unwrap_or_default()));
+            }
+            row.set(b"__key", Value::Text(key.to_vec()));
+            filter.check_input(&row, memory)?;
+            if !filter.evaluate(&row, memory).is_ok_and(|value| value.is_true()) {
+                return opened.failure.get().cloned().map_or(Ok(None), Err);
+            }
+        }
+        let language = opened.text(schema.language_field.as_ref());
+        let score = opened.text(schema.score_field.as_ref()).and_then(|it| parse_number(&it));
+        let language = language.and_then(|it| Language::parse(&it).ok()).unwrap_or(schema.language);
+        let mut length = Length { bytes: 0, memory };
+        let fields =
+            schema.fields.iter().map(|field| extract(schema, field, language, opened, &mut length));
+        let fields: Vec<_> = fields.collect::<Extracted<_>>()?;
+        let is_inexact = |&number: &FieldNumber| {
+            let (field, sort_key) = (&schema.fields[number], &fields[number].1);
+            field.is_sorted_by_text()
+                && match opened.value(&field.selector, JsonForm::All).unwrap_or_default() {
+                    Value::Text(text) => Some(text) != *sort_key,
+                    other => other != Value::Null,
+                }
+        };
+        Ok(Some(Document {
+            inexact: (0..fields.len()).filter(is_inexact).collect(),
+            fields,
+            language,
+            score: score.filter(|score| score.is_finite()).unwrap_or(schema.score),
+        }))
+    }
+}
+
+fn extract(
+    schema: &Schema,
+    field: &Field,
+    language: Language,
+    opened: &Opened<'_>,
+    length: &mut Length<'_>,
+) -> Extracted<(Values, Option<Vec<u8>>)> {
+    if let FieldKind::Vector(vector) = &field.kind {
+        let vectors = opened.vectors(&field.selector, vector)?;
+        length.add(vectors.iter().flatten().map(|it| size_of_val(&**it)).sum())?;
+        return Ok((vectors.map_or(Values::Missing, Values::Vectors), None));
+    }
+    let Some(scalars) = opened.scalars(field, length)? else { return Ok((Values::Missing, None)) };
+
+    let sort_key = scalars.first().filter(|_| field.is_sorted_by_text()).cloned().map(|text| {
+        let keeps_case = schema.source == Source::Json
+            || field.has(Flag::Unnormalized)
+            || field.has(Flag::CaseSensitive);
+        if keeps_case { text } else { lower_case(text) }
+    });
+    let texts = scalars.iter().map(Vec::as_slice);
+    let values = match field.kind {
+        FieldKind::Numeric => Values::Numbers(texts.map(number).collect::<Extracted<_>>()?),
+        FieldKind::Geo => Values::Points(texts.map(point).collect::<Extracted<_>>()?),
+        _ if field.has(Flag::NoIndex) => Values::Terms(Vec::new()),
+        FieldKind::Tag { separator } => {
+            let parts = texts.flat_map(|text| text.split(|byte| Some(*byte) == separator));
+            let kept = parts.map(<[u8]>::trim_ascii);
+            let kept = kept.filter(|tag| !tag.is_empty() || field.has(Flag::IndexEmpty));
+            let tags = kept.map(|tag| tag_of(field, tag.to_vec()));
+            Values::Terms(vec![TermList::of(tags, opened.memory)?])
+        }
+        _ => {
+            let list = |text| {
+                opened.memory.reserve(0)?;
+                TermList::of(words(schema, field, language, text), opened.memory)
+            };
+            Values::Terms(texts.map(list).collect::<crate::Result<_>>()?)
+        }
+    };
+    Ok((values, sort_key))
+}
+
+/// A tag as the index of a field has it.
+pub(crate) fn tag_of(field: &Field, tag: Vec<u8>) -> Vec<u8> {
+    if field.has(Flag::CaseSensitive) { tag } else { lower_case(tag) }
+}
+
+fn words(
+    schema: &Schema,
+    field: &Field,
+    language: Language,
+    text: &[u8],
+) -> impl Iterator<Item = Vec<u8>> {
+    let empty = (text.is_empty() && field.has(Flag::IndexEmpty)).then(Vec::new);
+    text::words(text, language).filter(|word| !schema.stop_words.contains(word)).chain(empty)
+}
+
+fn number(text: &[u8]) -> Extracted<f64> {
+    parse_number(text).ok_or_else(|| format!("Invalid numeric value: '{}'", quoted(text)))
+}
+
+/// Parses `longitude,latitude`.
+pub(crate) fn point(text: &[u8]) -> Extracted<Point> {
+    let mut parts = text.split(|byte| b", ".contains(byte)).filter(|part| !part.is_empty());
+    let mut number = || parse_number(parts.next()?);
+    let point = number().zip(number()).and_then(|(lon, lat)| Point::new(lon, lat));
+    let point = point.filter(|_| parts.next().is_none());
+    point.ok_or_else(|| format!("Invalid geo string: '{}'", quoted(text)))
+}
+
+fn check_length(length: usize, most: usize) -> Extracted<()> {
+    if length > most { Err(format!("a value has more than {most} bytes")) } else { Ok(()) }
+}

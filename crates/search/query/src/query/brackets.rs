@@ -1,0 +1,98 @@
+//! Parses conditions on numbers and places.
+
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
+
+use aryavarth_types::geo::{Point, Unit};
+
+use super::parse::Parser;
+use super::scanner::Scanner;
+use super::{Node, vectors};
+use crate::error::{Result, SearchError, invalid};
+use crate::schema::FieldNumber;
+use crate::words::parse_number;
+
+/// Parses what follows `@field:[`.
+pub(super) fn parse(
+    parser: &mut Parser<'_>,
+    field: Option<FieldNumber>,
+    offset: usize,
+) -> Result<Node> {
+    if !parser.is_first_dialect() && parser.input.take("VECTOR_RANGE") {
+        return vectors::range(parser, field, offset);
+    }
+    let shapes = ["WITHIN", "CONTAINS", "INTERSECTS", "DISJOINT"];
+    if shapes.into_iter().any(|word| parser.input.take(word)) {
+        return Err(SearchError::unsupported(b"GEOSHAPE"));
+    }
+    let input = &mut parser.input;
+    let low = next_bound(input)?;
+    let high = if input.peek() == Some(b']') { low } else { next_bound(input)? };
+    if input.take("]") {
+        let field = parser.expect_kind(field, "NUMERIC", offset)?;
+        return Ok(field.map_or(Node::NOTHING, |field| Node::Range(field, (low, high))));
+    }
+    let (Included(longitude), Included(latitude)) = (low, high) else { return Err(input.error()) };
+    let (radius, unit) = (input.parsed(parse_number)?, input.argument()?);
+    input.expect("]")?;
+    circle(parser.expect_kind(field, "GEO", offset)?, [longitude, latitude, radius], unit)
+}
+
+/// Parses what follows `@field` in `@field >= 5`.
+pub(super) fn comparison(
+    parser: &mut Parser<'_>,
+    field: Option<FieldNumber>,
+    offset: usize,
+) -> Result<Node> {
+    let signs = ["==", "!=", ">=", "<=", ">", "<"].into_iter();
+    let sign = signs.filter(|_| parser.options.dialect > 1).find(|sign| parser.input.take(sign));
+    let sign = sign.ok_or_else(|| parser.input.error())?;
+    let value = number(&mut parser.input)?;
+    let range = match sign {
+        ">=" => (Included(value), Unbounded),
+        "<=" => (Unbounded, Included(value)),
+        ">" => (Excluded(value), Unbounded),
+        "<" => (Unbounded, Excluded(value)),
+        _ => (Included(value), Included(value)),
+    };
+    let field = parser.expect_kind(field, "NUMERIC", offset)?;
+    let node = field.map_or(Node::NOTHING, |field| Node::Range(field, range));
+    Ok(if sign == "!=" { Node::Not(node.into()) } else { node })
+}
+
+fn next_bound(input: &mut Scanner<'_>) -> Result<Bound<f64>> {
+    input.take(",");
+    if input.take("(") {
+        return number(input).map(Excluded);
+    }
+    // A parameter may have the bracket in its value.
+    if input.peek() == Some(b'$') { input.parsed(bound) } else { number(input).map(Included) }
+}
+
+fn number(input: &mut Scanner<'_>) -> Result<f64> {
+    input.peek();
+    let sign = if input.rest().starts_with(b"-$") { -1.0 } else { 1.0 };
+    input.at += usize::from(matches!(input.rest(), [b'-' | b'+', b'$', ..]));
+    Ok(sign * input.parsed(parse_number)? + 0.0)
+}
+
+/// Parses `5` or `(5`.
+pub(crate) fn bound(word: &[u8]) -> Option<Bound<f64>> {
+    match word.strip_prefix(b"(") {
+        Some(number) => parse_number(number).map(Excluded),
+        None => parse_number(word).map(Included),
+    }
+}
+
+pub(crate) fn circle(
+    field: Option<FieldNumber>,
+    [longitude, latitude, radius]: [f64; 3],
+    unit: &[u8],
+) -> Result<Node> {
+    let center =
+        Point::new(longitude, latitude).ok_or_else(|| invalid("Invalid GeoFilter lat/lon"))?;
+    let unit = Unit::parse(unit).ok_or_else(|| invalid("Invalid GeoFilter unit"))?;
+    if radius <= 0.0 {
+        return Err(invalid("Invalid GeoFilter radius"));
+    }
+    Ok(field.map_or(Node::NOTHING, |field| Node::Circle(field, center, unit.to_meters(radius))))
+}

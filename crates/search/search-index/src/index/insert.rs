@@ -1,0 +1,273 @@
+//! Replaces the document of a key.
+
+use std::collections::HashMap;
+
+use aryavarth_postings::Buffer;
+use aryavarth_query::document::{Document, Values};
+use aryavarth_query::schema::{Field, FieldKind, FieldNumber, Flag};
+use aryavarth_query::term_list::TermList;
+use aryavarth_query::text::{Language, SHORTEST_STEMMED};
+use aryavarth_query::{Content, Memory, Result, Schema, Stored};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Index;
+use crate::columns::{self, ENTRIES, Entry, KEYS, LONG_TERMS};
+use crate::terms::{self, LONGEST_TEXT, STEM_END, Space, TermKind};
+
+/// The distance between two texts of one field, so that no phrase spans them.
+const WORDS_IN_A_GAP: u32 = 101;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Done,
+    /// The key has a value that the index cannot take.
+    Failed,
+}
+
+impl Index {
+    /// Replaces the document of a key that the schema covers. `None` removes it. A key that `memory`
+    /// refuses counts as failed.
+    ///
+    /// # Errors
+    /// If a file is corrupt.
+    pub fn set(
+        &mut self,
+        key: &[u8],
+        stored: Option<Stored>,
+        memory: &dyn Memory,
+    ) -> crate::Result<Outcome> {
+        assert!(self.unloaded.is_empty(), "the vectors are loaded before a change");
+        let old = self.find(key)?;
+        old.map_or(Ok(()), |old| self.retire(old))?;
+        let failed = self.failed.len();
+        let fits = |content: &Content| content.source() == self.schema.source;
+        if let Some(stored) = stored.filter(|stored| stored.content.as_ref().is_none_or(fits)) {
+            self.insert(key, stored, old, memory);
+        }
+        old.into_iter().for_each(|old| self.remove_vectors(old));
+        if self.current.range_cardinality(self.layers.buffer().documents()) == 0 {
+            self.layers.replace_buffer(None);
+        }
+        Ok(if self.failed.len() > failed { Outcome::Failed } else { Outcome::Done })
+    }
+
+    fn retire(&mut self, document: u32) -> crate::Result<()> {
+        let entry = self.entry(document)?;
+        self.current.remove(document);
+        self.failed.remove(document);
+        if self.indexed.remove(document) {
+            self.summary.length -= f64::from(entry.length);
+            self.summary.records -= u64::from(entry.records);
+        }
+        Ok(())
+    }
+
+    fn insert(&mut self, key: &[u8], stored: Stored, old: Option<u32>, memory: &dyn Memory) {
+        let Stored { content, order, deadline, slot } = stored;
+        let bare = Entry { order, slot, ..Entry::default() };
+        let added = Document::of_content(&self.schema, key, content, memory).and_then(|document| {
+            let Some(document) = document else { return Ok(None) };
+            let entry = weigh(&self.schema, &document, bare, memory)?;
+            let number = self.begin_document(key, &entry, deadline);
+            self.add_fields(&document, memory)?;
+            self.add_vectors((key, old, number), &document, memory)
+                .inspect_err(|_| self.remove_vectors(number))?;
+            Ok(Some((number, entry)))
+        });
+        let number = match added {
+            Ok(Some((number, entry))) => {
+                self.indexed.insert(number);
+                self.summary.length += f64::from(entry.length);
+                self.summary.records += u64::from(entry.records);
+                number
+            }
+            Ok(None) if deadline.is_none() => return,
+            Ok(None) => self.begin_document(key, &bare, deadline),
+            Err(why) => {
+                // Another document, so that the next flush drops an unfinished one.
+                let number = self.begin_document(key, &bare, deadline);
+                self.failed.insert(number);
+                self.note_failure(key, &why);
+                number
+            }
+        };
+        self.current.insert(number);
+    }
+
+    fn begin_document(&mut self, key: &[u8], entry: &Entry, deadline: Option<u64>) -> u32 {
+        let number = self.layers.buffer().documents().end;
+        self.first_deadline = self.first_deadline.min(deadline.unwrap_or(u64::MAX));
+        self.layers.change_buffer(|buffer| {
+            buffer.begin_document();
+            buffer.add_value(ENTRIES, &entry.encode());
+            buffer.add_value(KEYS, key);
+            buffer.add_term(&Space::KEYS.term(key), 0);
+            if let Some(deadline) = deadline {
+                buffer.add_term(&Space::DEADLINES.term(&deadline.to_be_bytes()), 0);
+            }
+        });
+        number
+    }
+
+    fn add_fields(&mut self, document: &Document, memory: &dyn Memory) -> Result<()> {
+        let language = document.language;
+        self.summary.languages |= 1 << language.number();
+        for field in document.inexact.iter().map(|field| *field as u32) {
+            if let Err(place) = self.summary.inexact.binary_search(&field) {
+                self.summary.inexact.insert(place, field);
+            }
+        }
+        self.layers.change_buffer(|buffer| {
+            let mut writer =
+                FieldWriter { buffer, memory, language, position: 0, term: Vec::new() };
+            let mut fields = self.schema.fields.iter().enumerate().zip(&document.fields);
+            fields.all(|(field, (values, sort_key))| {
+                writer.add(field, values, sort_key.as_deref()).is_ok()
+            })
+        });
+        // Only `memory` can refuse, and it repeats its error.
+        memory.reserve(0)
+    }
+
+    /// Vectors that the `old` document has, too, keep their places in the graph.
+    fn add_vectors(
+        &mut self,
+        (key, old, new): (&[u8], Option<u32>, u32),
+        document: &Document,
+        memory: &dyn Memory,
+    ) -> Result<()> {
+        for (&field, all) in &mut self.vectors {
+            let Values::Vectors(vectors) = &document.fields[field].0 else { continue };
+            memory.reserve(vectors.len() * vector_size(&self.schema.fields[field]))?;
+            old.into_iter().for_each(|old| all.renumber(old, new));
+            all.set(new, xxh3_64(key), vectors);
+            if self.is_savable {
+                self.layers
+                    .change_buffer(|it| it.add_value(columns::values(field), &all.codes(new)));
+            }
+        }
+        memory.reserve(0)
+    }
+
+    fn remove_vectors(&mut self, document: u32) {
+        self.vectors.values_mut().for_each(|all| all.set(document, 0, &[]));
+    }
+}
+
+/// Adds the fields of one document to the buffer.
+struct FieldWriter<'w> {
+    buffer: &'w mut Buffer,
+    memory: &'w dyn Memory,
+    language: Language,
+    /// Of the next word. As in Redis, positions continue from one text field to the next.
+    position: u32,
+    term: Vec<u8>,
+}
+
+impl FieldWriter<'_> {
+    fn add(
+        &mut self,
+        (number, field): (FieldNumber, &Field),
+        values: &Values,
+        sort_key: Option<&[u8]>,
+    ) -> Result<()> {
+        if let Some(text) = sort_key {
+            for part in [&[0], text] {
+                self.buffer.add_value(columns::sort_keys(number, field), part);
+            }
+        }
+        match values {
+            Values::Missing if field.has(Flag::IndexMissing) => {
+                self.add_term(Space::of(TermKind::Missing, number), b"", 0);
+            }
+            Values::Missing | Values::Vectors(_) => {}
+            Values::Terms(texts) => self.add_texts((number, field), texts)?,
+            Values::Numbers(all) => all.iter().try_for_each(|it| self.add_number(number, *it))?,
+            Values::Points(points) => {
+                for point in points {
+                    self.buffer.add_value(columns::values(number), &point.longitude.to_le_bytes());
+                    self.add_number(number, point.latitude)?;
+                }
+            }
+        }
+        self.memory.reserve(0)
+    }
+
+    fn add_term(&mut self, space: Space, text: &[u8], position: u32) -> bool {
+        space.write(text, &mut self.term);
+        self.buffer.add_term(&self.term, position)
+    }
+
+    fn add_number(&mut self, field: FieldNumber, number: f64) -> Result<()> {
+        // Without the sign of zero, so that equal numbers have equal bytes.
+        self.buffer.add_value(columns::values(field), &(number + 0.0).to_le_bytes());
+        self.add_term(Space::of(TermKind::Number, field), &terms::ordered(number).to_be_bytes(), 0);
+        self.memory.reserve(0)
+    }
+
+    fn add_texts(
+        &mut self,
+        (number, field): (FieldNumber, &Field),
+        texts: &[TermList],
+    ) -> Result<()> {
+        let (has_stems, start) = (field.has_stems(), self.position);
+        let language = if has_stems { self.language.number() } else { 0 };
+        let [words, forms] =
+            [TermKind::Word, TermKind::Form].map(|it| Space::of(it, number).in_language(language));
+        for text in texts {
+            self.position += if self.position > start { WORDS_IN_A_GAP } else { 0 };
+            for word in text.iter() {
+                let is_new =
+                    self.add_term(words, word, if field.is_text() { self.position } else { 0 });
+                self.position += u32::from(field.is_text());
+                if word.len() > LONGEST_TEXT {
+                    for part in [&terms::hash(word)[..], &(word.len() as u32).to_le_bytes(), word] {
+                        self.buffer.add_value(LONG_TERMS, part);
+                    }
+                } else if is_new
+                    && has_stems
+                    && word.len() >= SHORTEST_STEMMED
+                    && let stem = self.language.stem(word)
+                    && stem != word
+                {
+                    self.buffer.add_link(&[&forms.0, &stem[..], &[STEM_END], word].concat());
+                }
+                self.memory.reserve(0)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Adds what the scorers need of a document to its entry.
+fn weigh(
+    schema: &Schema,
+    document: &Document,
+    mut entry: Entry,
+    memory: &dyn Memory,
+) -> Result<Entry> {
+    let mut frequencies: HashMap<&[u8], f64> = HashMap::new();
+    let mut length = 0.0;
+    for (field, (values, _)) in schema.fields.iter().zip(&document.fields) {
+        let Values::Terms(texts) = values else { continue };
+        let words = || texts.iter().flat_map(TermList::iter);
+        entry.records += words().count() as u32;
+        if field.is_text() {
+            frequencies.reserve(words().take(256).count());
+            for word in words() {
+                memory.reserve(0)?;
+                *frequencies.entry(word).or_default() += field.weight();
+                length += field.weight();
+            }
+        }
+    }
+    let top_frequency = frequencies.into_values().fold(0.0, f64::max) as f32;
+    Ok(Entry { score: document.score as f32, length: length as f32, top_frequency, ..entry })
+}
+
+/// An upper estimate for the memory of a vector of a field, in bytes: its code twice, and its edges.
+fn vector_size(field: &Field) -> usize {
+    let FieldKind::Vector(vector) = field.kind else { return 0 };
+    let edges = vector.shape.graph.map_or(0, |graph| 10 * graph.m.clamp(8, 64));
+    128 + 2 * vector.shape.dimensions + edges
+}

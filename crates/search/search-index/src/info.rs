@@ -1,0 +1,184 @@
+//! The reply of `FT.INFO`. Clients read it by position, so it begins as that of Redis.
+
+use std::sync::Arc;
+
+use aryavarth_query::schema::{Field, FieldKind, Schema, Source};
+use aryavarth_resp::{Protocol, Reply, Value};
+
+use crate::index::{Counts, Index, SavedGraphs};
+use crate::terms::TermKind;
+
+type Pairs = Vec<(&'static str, Value)>;
+
+pub struct Info(Value);
+
+impl Info {
+    /// In a cluster, `counts` are those of all shards. The sizes are those of `index`.
+    pub fn of(name: &[u8], index: &Index, counts: Counts, protocol: Protocol) -> Info {
+        Info(map(describe(name, (index, counts), 1.0, protocol)))
+    }
+
+    /// For an index that is empty for lack of memory. `why` is shown as its last error.
+    pub fn of_empty(name: &[u8], schema: &Arc<Schema>, why: &str, protocol: Protocol) -> Info {
+        let mut index = Index::new(Arc::clone(schema), &SavedGraphs::new());
+        index.note_failure(b"N/A", why);
+        Info(map(describe(name, (&index, Counts::default()), 0.0, protocol)))
+    }
+
+    pub fn write(&self, reply: &mut Reply<'_>) {
+        write(&self.0, reply);
+    }
+}
+
+/// `indexed` is the share of the keys that were read.
+fn describe(
+    name: &[u8],
+    (index, counts): (&Index, Counts),
+    indexed: f64,
+    protocol: Protocol,
+) -> Pairs {
+    let (schema, summary) = (index.schema(), index.summary());
+    let count = |number: usize| Value::Integer(number as i64);
+    let megabytes = |bytes: usize| Value::Double(bytes as f64 / f64::from(1 << 20));
+    let vector_bytes: usize = index.vectors().map(|(_, vectors)| vectors.memory()).sum();
+    let other_bytes = index.file_bytes() + index.memory() - vector_bytes - index.set_memory();
+    let average = summary.records as f64 / index.documents().max(1) as f64;
+    let failed_key = summary.failed_key.as_deref().unwrap_or(b"N/A");
+    let failure = summary.failure.as_deref().unwrap_or("N/A");
+    let attributes = schema.fields.iter().map(|field| attribute(field, protocol));
+    let mut pairs = vec![
+        ("index_name", text(name)),
+        ("index_options", Value::Array(schema.hints.iter().map(text).collect())),
+        ("index_definition", map(definition(schema))),
+        ("attributes", Value::Array(attributes.collect())),
+        ("num_docs", count(counts.indexed as usize)),
+        ("max_doc_id", count(counts.indexed as usize)),
+        ("num_terms", count(terms(index))),
+        ("num_records", count(summary.records as usize)),
+        ("inverted_sz_mb", megabytes(other_bytes)),
+        ("vector_index_sz_mb", megabytes(vector_bytes)),
+        // Parts that only Redis has.
+        ("total_inverted_index_blocks", count(0)),
+        ("offset_vectors_sz_mb", megabytes(0)),
+        ("doc_table_size_mb", megabytes(index.set_memory())),
+        ("sortable_values_size_mb", megabytes(0)),
+        ("key_table_size_mb", megabytes(0)),
+        ("tag_overhead_sz_mb", megabytes(0)),
+        ("text_overhead_sz_mb", megabytes(0)),
+        ("total_index_memory_sz_mb", megabytes(index.memory())),
+        ("geoshapes_sz_mb", megabytes(0)),
+        ("records_per_doc_avg", Value::Double(average)),
+        ("bytes_per_record_avg", Value::Double(other_bytes as f64 / summary.records.max(1) as f64)),
+        ("offsets_per_term_avg", Value::Double(1.0)),
+        ("offset_bits_per_record_avg", Value::Double(32.0)),
+        ("hash_indexing_failures", count(counts.failed as usize)),
+        // The reply waits until the index is complete.
+        ("indexing", count(0)),
+        ("percent_indexed", Value::Double(indexed)),
+        ("unlinked_vectors", count(index.vectors().map(|(_, vectors)| vectors.unlinked()).sum())),
+        ("gc_stats", map(vec![("bytes_collected", Value::Double(0.0))])),
+        ("cursor_stats", map(vec![("index_capacity", count(aryavarth_query::MAX_CURSORS))])),
+    ];
+    if schema.has_own_stop_words {
+        pairs.push(("stopwords_list", Value::Array(schema.stop_words.iter().map(text).collect())));
+    }
+    let errors = vec![
+        ("indexing failures", count(counts.failed as usize)),
+        ("last indexing error", text(failure)),
+        ("last indexing error key", Value::Bulk(failed_key.to_vec())),
+    ];
+    pairs.push(("Index Errors", map(errors)));
+    pairs
+}
+
+/// Number of words and tags. Each counts once for each layer that has it.
+pub(crate) fn terms(index: &Index) -> usize {
+    let kind = TermKind::Word as u8;
+    index
+        .layers()
+        .all()
+        .flat_map(|layer| layer.count_between(&[kind], &[kind + 1], usize::MAX))
+        .sum()
+}
+
+fn definition(schema: &Schema) -> Pairs {
+    let mut pairs = vec![
+        ("key_type", text(if schema.source == Source::Hash { "HASH" } else { "JSON" })),
+        ("prefixes", Value::Array(schema.prefixes.iter().map(text).collect())),
+    ];
+    pairs.extend(schema.filter.iter().map(|(filter, _)| ("filter", text(filter))));
+    if schema.language != Default::default() {
+        pairs.push(("default_language", text(schema.language.name())));
+    }
+    pairs.extend(schema.language_field.iter().map(|it| ("language_field", text(&it.text))));
+    pairs.push(("default_score", Value::Double(schema.score)));
+    pairs.extend(schema.score_field.iter().map(|it| ("score_field", text(&it.text))));
+    pairs.extend(schema.payload_field.iter().map(|it| ("payload_field", text(&it.text))));
+    pairs
+}
+
+fn attribute(field: &Field, protocol: Protocol) -> Value {
+    let mut pairs = vec![
+        ("identifier", text(&field.selector.text)),
+        ("attribute", text(&field.name)),
+        ("type", text(field.kind.name())),
+    ];
+    let count = |number: usize| Value::Integer(number as i64);
+    match field.kind {
+        FieldKind::Text { weight } => pairs.push(("WEIGHT", Value::Double(weight))),
+        FieldKind::Tag { separator } => pairs.push(("SEPARATOR", text(separator.as_slice()))),
+        FieldKind::Numeric | FieldKind::Geo => {}
+        FieldKind::Vector(vector) => {
+            pairs.extend([
+                ("algorithm", text(if vector.shape.graph.is_some() { "HNSW" } else { "FLAT" })),
+                ("data_type", text(vector.number_type.name)),
+                ("dim", count(vector.shape.dimensions)),
+                ("distance_metric", text(vector.metric_name())),
+            ]);
+            if let Some(graph) = vector.shape.graph {
+                pairs.extend([
+                    ("M", count(graph.m)),
+                    ("ef_construction", count(graph.ef_construction)),
+                ]);
+            }
+        }
+    }
+    let flags = field.flags.iter().map(|flag| text(flag.name()));
+    if protocol == Protocol::Three {
+        pairs.push(("flags", Value::Array(flags.collect())));
+        return map(pairs);
+    }
+    Value::Array(
+        pairs.into_iter().flat_map(|(name, value)| [text(name), value]).chain(flags).collect(),
+    )
+}
+
+/// A simple string, as in Redis, if the text allows that.
+fn text(bytes: impl AsRef<[u8]>) -> Value {
+    match str::from_utf8(bytes.as_ref()) {
+        Ok(text) if !text.contains(['\r', '\n']) => Value::Simple(text.to_owned()),
+        _ => Value::Bulk(bytes.as_ref().to_vec()),
+    }
+}
+
+fn map(pairs: Pairs) -> Value {
+    Value::Map(pairs.into_iter().map(|(name, value)| (text(name), value)).collect())
+}
+
+fn write(value: &Value, reply: &mut Reply<'_>) {
+    match value {
+        Value::Simple(text) => reply.simple(text),
+        Value::Bulk(bytes) => reply.bulk(bytes),
+        Value::Integer(number) => reply.integer(*number),
+        Value::Double(number) => reply.double(*number),
+        Value::Array(items) => {
+            reply.array(items.len());
+            items.iter().for_each(|item| write(item, reply));
+        }
+        Value::Map(pairs) => {
+            reply.map(pairs.len());
+            pairs.iter().flat_map(|(name, value)| [name, value]).for_each(|it| write(it, reply));
+        }
+        _ => reply.null(),
+    }
+}

@@ -1,0 +1,46 @@
+//! Gathers documents of one layer, in any order. Inserting each into a bitmap would take far longer.
+
+use std::ops::Range;
+
+use aryavarth_postings::{Layer, Postings};
+use aryavarth_query::Host;
+use roaring::RoaringBitmap;
+
+use super::ITEMS_OF_UNIT;
+use crate::error::Result;
+
+/// If less than one in so many documents are gathered, sorting them is faster than a bit for each.
+const SPARSE: usize = 512;
+
+pub(super) struct Collector {
+    /// Begins at a multiple of 8.
+    range: Range<u32>,
+    few: Vec<u32>,
+    /// Empty while there are few.
+    bits: Vec<u8>,
+}
+
+impl Collector {
+    pub fn new(layer: Layer<'_>) -> Collector {
+        let Range { start, end } = layer.documents();
+        Collector { range: start / 8 * 8..end, few: Vec::new(), bits: Vec::new() }
+    }
+
+    pub fn add(&mut self, postings: &Postings<'_>, host: &dyn Host) -> Result<()> {
+        host.spend(1 + postings.count() / ITEMS_OF_UNIT)?;
+        if self.bits.is_empty() && (self.few.len() + postings.count()) * SPARSE < self.range.len() {
+            return Ok(postings.each(|document| self.few.push(document))?);
+        }
+        self.bits.resize(self.range.len().div_ceil(8), 0);
+        let (bits, start) = (&mut self.bits[..], self.range.start);
+        Ok(postings
+            .each(|document| bits[(document - start) as usize / 8] |= 1 << (document % 8))?)
+    }
+
+    pub fn finish(mut self) -> RoaringBitmap {
+        let mut documents = RoaringBitmap::from_lsb0_bytes(self.range.start, &self.bits);
+        self.few.sort_unstable();
+        documents.extend(self.few);
+        documents
+    }
+}

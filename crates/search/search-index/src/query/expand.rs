@@ -1,0 +1,187 @@
+//! Finds the terms that a word or a pattern of a query stands for.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aryavarth_postings::{Fuzzy, Layer, Postings};
+use aryavarth_query::error::invalid;
+use aryavarth_query::query::Pattern;
+use aryavarth_query::schema::{FieldKind, FieldNumber};
+use aryavarth_query::{Host, Part};
+use roaring::RoaringBitmap;
+
+use super::{ITEMS_OF_UNIT, Reader};
+use crate::columns::{LONG_TERMS, long_terms};
+use crate::error::Result;
+use crate::index::Index;
+use crate::terms::{HEADER, LONGEST_TEXT, STEM_END, Space, TermKind, word_of_form};
+
+/// From this limit of expansions on, which is the default, terms are not counted.
+const UNLIMITED: usize = i32::MAX as usize;
+
+/// Gets the text and the postings of a term.
+type Show<'s, 'r> = &'s mut dyn FnMut(&[u8], Postings<'r>) -> Result<()>;
+
+/// The words of one field and language in one layer.
+#[derive(Clone, Copy)]
+struct Vocabulary<'r> {
+    layer: Layer<'r>,
+    /// The place of the layer.
+    place: usize,
+    words: Space,
+    /// `None` in a field without stems.
+    forms: Option<Space>,
+    host: &'r dyn Host,
+}
+
+impl Index {
+    fn vocabularies<'r>(
+        &'r self,
+        field: FieldNumber,
+        host: &'r dyn Host,
+    ) -> impl Iterator<Item = Vocabulary<'r>> {
+        let has_stems = self.schema().fields[field].has_stems();
+        let languages = if has_stems { self.summary().languages } else { 1 };
+        (0..32).filter(move |it| languages >> it & 1 == 1).flat_map(move |language| {
+            let space = |kind| Space::of(kind, field).in_language(language);
+            let (words, forms) = (space(TermKind::Word), has_stems.then(|| space(TermKind::Form)));
+            self.layers().all().enumerate().map(move |(place, layer)| Vocabulary {
+                layer,
+                place,
+                words,
+                forms,
+                host,
+            })
+        })
+    }
+
+    /// The distinct tags of a field, in order.
+    ///
+    /// # Errors
+    /// If the schema has no such field of tags. Those of `host`.
+    pub fn tags(&self, name: &[u8], part: Part<'_>, host: &dyn Host) -> Result<Vec<Vec<u8>>> {
+        let field = self.schema().find(name).ok_or_else(|| invalid("No such field"))?;
+        if !matches!(self.schema().fields[field].kind, FieldKind::Tag { .. }) {
+            return Err(invalid("Not a tag field").into());
+        }
+        let (among, mut tags) = (self.restrict(self.indexed().clone(), part)?, BTreeSet::new());
+        for vocabulary in self.vocabularies(field, host) {
+            vocabulary.each_with_prefix(b"", &mut |tag, postings| {
+                if !tags.contains(tag) && has_any(&postings, &among, host)? {
+                    tags.insert(tag.to_vec());
+                }
+                Ok(host.spend(1)?)
+            })?;
+        }
+        Ok(tags.into_iter().collect())
+    }
+}
+
+impl<'r> Reader<'r> {
+    /// Passes each term to `found`, with the place of its layer and the weight of its field.
+    pub(super) fn expand(
+        self,
+        fields: &[FieldNumber],
+        pattern: &Pattern,
+        mut found: impl FnMut(usize, Postings<'r>, f64) -> Result<()>,
+    ) -> Result<()> {
+        let Reader { index, host, .. } = self;
+
+        let fuzzy =
+            if let Pattern::Fuzzy(word, most) = pattern { Fuzzy::new(word, *most) } else { None };
+        // Building an automaton takes up to a millisecond.
+        fuzzy.iter().try_for_each(|_| host.check())?;
+        let is_word = matches!(pattern, Pattern::Exact(_) | Pattern::Stemmed { .. });
+        let matches = pattern.matcher();
+        for &field in fields {
+            let weight = index.schema().fields[field].weight();
+            // With a limit, the first terms of current documents count, whichever layers have them.
+            let mut first = BTreeMap::<Vec<u8>, Vec<_>>::new();
+            for vocabulary in index.vocabularies(field, host) {
+                vocabulary.each_candidate(pattern, fuzzy.as_ref(), &mut |text, postings| {
+                    host.spend(pattern.cost(text))?;
+                    if !is_word && !matches(text) {
+                        return Ok(());
+                    }
+                    if is_word || self.max_terms >= UNLIMITED {
+                        found(vocabulary.place, postings, weight)?;
+                    } else if has_any(&postings, index.indexed(), host)? {
+                        first.entry(text.to_vec()).or_default().push((vocabulary.place, postings));
+                        (first.len() > self.max_terms).then(|| first.pop_last());
+                    }
+                    Ok(())
+                })?;
+            }
+            first.into_values().flatten().try_for_each(|(place, it)| found(place, it, weight))?;
+        }
+        Ok(())
+    }
+}
+
+impl<'r> Vocabulary<'r> {
+    /// Shows each term that matches, once. For a pattern that is no word, it may show others.
+    fn each_candidate(
+        self,
+        pattern: &Pattern,
+        fuzzy: Option<&Fuzzy>,
+        show: Show<'_, 'r>,
+    ) -> Result<()> {
+        self.host.spend(1)?;
+        match (pattern, self.forms, fuzzy) {
+            (Pattern::Stemmed { word, stem }, Some(forms), _) => {
+                let mut terms = BTreeSet::from([word, stem].map(|text| self.words.term(text)));
+                let prefix = [&forms.prefix(stem)[..], &[STEM_END]].concat();
+                let mut links = self.layer.terms_from(&prefix)?;
+                while let Some((form, _)) = links.next_with(&prefix) {
+                    self.host.spend(1)?;
+                    terms.insert(word_of_form(form));
+                }
+                terms.iter().try_for_each(|term| self.look_up(term, show))
+            }
+            (Pattern::Exact(word) | Pattern::Stemmed { word, .. }, ..) => {
+                self.look_up(&self.words.term(word), show)
+            }
+            (Pattern::Prefix(prefix), ..) => self.each_with_prefix(prefix, show),
+            (.., Some(fuzzy)) => {
+                let mut outcome = Ok(self.host.check()?);
+                self.layer.each_similar(&self.words.0, fuzzy, &mut |term, postings| {
+                    outcome = show(&term[HEADER..], postings);
+                    outcome.is_ok()
+                })?;
+                outcome
+            }
+            (Pattern::Glob(_) | Pattern::Fuzzy(..), ..) => self.each_with_prefix(b"", show),
+        }
+    }
+
+    fn look_up(self, term: &[u8], show: Show<'_, 'r>) -> Result<()> {
+        self.layer.find(term)?.map_or(Ok(()), |postings| show(&term[HEADER..], postings))
+    }
+
+    fn each_with_prefix(self, prefix: &[u8], show: Show<'_, 'r>) -> Result<()> {
+        let prefix = self.words.prefix(prefix);
+        let mut terms = self.layer.terms_from(&prefix)?;
+        while let Some((term, postings)) = terms.next_with(&prefix) {
+            let mut text = &term[HEADER..];
+            if text.len() > LONGEST_TEXT
+                && let Some(document) = postings.last()?
+            {
+                let all = long_terms(self.layer.column(LONG_TERMS)?.get(document));
+                if let Some((passed, (_, whole))) =
+                    all.enumerate().find(|(_, it)| term.ends_with(it.0))
+                {
+                    self.host.spend((passed + postings.count()) / ITEMS_OF_UNIT)?;
+                    text = whole;
+                }
+            }
+            show(text, postings)?;
+        }
+        Ok(())
+    }
+}
+
+fn has_any(postings: &Postings<'_>, documents: &RoaringBitmap, host: &dyn Host) -> Result<bool> {
+    host.spend(postings.count() / ITEMS_OF_UNIT)?;
+    let mut is_found = false;
+    postings.each(|document| is_found = is_found || documents.contains(document))?;
+    Ok(is_found)
+}

@@ -1,0 +1,136 @@
+//! Groups documents by their columns, without a row for each. The memory then grows only with the groups.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use aryavarth_postings::{Column, Layer};
+use aryavarth_query::aggregate::{Accumulator, Aggregation, Pipeline, Reducer};
+use aryavarth_query::budget::{BYTES_OF_UNIT, sort};
+use aryavarth_query::request::Origin;
+use aryavarth_query::schema::{Field, FieldKind};
+use aryavarth_query::{Request, Row, Value};
+use roaring::RoaringBitmap;
+
+use super::Reader;
+use crate::columns::{self, ENTRIES, Entry};
+use crate::error::Result;
+use crate::index::Index;
+
+/// A `GROUPBY` at the start of an aggregation, which needs only columns.
+pub(super) struct Grouping<'r> {
+    keys: Vec<Property<'r>>,
+    /// What the reducers read.
+    inputs: Vec<Property<'r>>,
+    reducers: &'r [Reducer],
+}
+
+struct Property<'r> {
+    name: &'r [u8],
+    field: &'r Field,
+    column: usize,
+}
+
+struct Group {
+    key: Vec<Value>,
+    accumulators: Vec<Accumulator>,
+    /// That of its oldest document.
+    order: u64,
+}
+
+impl<'r> Grouping<'r> {
+    pub fn of(
+        index: &Index,
+        request: &'r Request,
+        aggregation: &'r Aggregation,
+    ) -> Option<Grouping<'r>> {
+        let (keys, reducers) = aggregation.unordered_grouping()?;
+        let property = |name: &'r [u8]| {
+            let number = match &request.outputs.iter().find(|it| it.0 == name)?.1 {
+                Origin::Column(number) => *number,
+                Origin::Stored(selector) => {
+                    let is_it =
+                        |it: &Field| Arc::ptr_eq(&it.selector, selector) && it.is_sorted_by_text();
+                    let number = request.schema.fields.iter().position(is_it);
+                    number.filter(|it| !index.summary().inexact.contains(&(*it as u32)))?
+                }
+                _ => return None,
+            };
+            let field = &request.schema.fields[number];
+            Some(Property { name, field, column: columns::sort_keys(number, field) })
+        };
+        let mut inputs = Vec::from_iter(reducers.iter().flat_map(Reducer::inputs));
+        inputs.sort_unstable();
+        inputs.dedup();
+        Some(Grouping {
+            keys: keys.iter().map(|name| property(name)).collect::<Option<_>>()?,
+            inputs: inputs.into_iter().map(property).collect::<Option<_>>()?,
+            reducers,
+        })
+    }
+
+    /// Gives the pipeline the groups of these documents.
+    pub fn run(
+        &self,
+        reader: Reader<'_>,
+        documents: &RoaringBitmap,
+        pipeline: &mut Pipeline<'_>,
+    ) -> Result<()> {
+        let Reader { index, host, .. } = reader;
+        let (mut places, mut groups, mut key) = (HashMap::new(), Vec::new(), Vec::new());
+        let fields = self.inputs.iter().map(|it| (it.name.to_vec(), Value::Null)).collect();
+        let mut row = Row { fields, ..Row::default() };
+        for (layer, batch) in index.layers().batches(documents) {
+            let (keys, inputs) = (open(&self.keys, layer)?, open(&self.inputs, layer)?);
+            let entries = layer.column(ENTRIES)?;
+            for document in batch {
+                let value = |(field, column): &(&Field, Column<'_>)| {
+                    columns::sort_key(field, column.get(document))
+                };
+                key.clear();
+                for (field, column) in &keys {
+                    let mut bytes = column.get(document);
+                    if matches!(field.kind, FieldKind::Numeric) {
+                        // Only the first number counts.
+                        bytes = bytes.get(..8).unwrap_or_default();
+                    }
+                    host.spend(bytes.len() / BYTES_OF_UNIT)?;
+                    key.extend((bytes.len() as u32).to_le_bytes());
+                    key.extend(bytes);
+                }
+                let place = places.get(&key).copied().unwrap_or(groups.len());
+                if place == groups.len() {
+                    host.reserve(2 * key.len())?;
+                    places.insert(key.clone(), place);
+                    let accumulators =
+                        self.reducers.iter().map(|_| Accumulator::default()).collect();
+                    groups.push(Group {
+                        key: keys.iter().map(value).collect(),
+                        accumulators,
+                        order: u64::MAX,
+                    });
+                }
+                let group = &mut groups[place];
+                group.order = group.order.min(Entry::decode(entries.get(document)).order);
+                row.fields
+                    .iter_mut()
+                    .zip(&inputs)
+                    .for_each(|(field, input)| field.1 = value(input));
+                for (reducer, accumulator) in self.reducers.iter().zip(&mut group.accumulators) {
+                    reducer.add(accumulator, &row, host)?;
+                }
+                host.spend(1 + (keys.len() + self.reducers.len()) / 16)?;
+            }
+        }
+        drop(places);
+        sort(&mut groups, 1, host, &|one, other| one.order.cmp(&other.order))?;
+        for Group { key, accumulators, .. } in groups {
+            host.spend(1)?;
+            pipeline.push_group(key, accumulators);
+        }
+        Ok(())
+    }
+}
+
+fn open<'r>(properties: &[Property<'r>], layer: Layer<'r>) -> Result<Vec<(&'r Field, Column<'r>)>> {
+    properties.iter().map(|it| Ok((it.field, layer.column(it.column)?))).collect()
+}

@@ -1,0 +1,115 @@
+//! Compares vectors. The index gives bounds for distances, and the exact vectors come from the store.
+
+use std::collections::BinaryHeap;
+
+use aryavarth_query::document::Opened;
+use aryavarth_query::query::Similarity;
+use aryavarth_query::schema::FieldKind;
+use aryavarth_query::{Schema, SearchError, Wanted};
+use aryavarth_types::elements::{pack_score, unpack_score};
+use aryavarth_vectors::{Candidate, Probe, VectorIndex};
+use roaring::RoaringBitmap;
+
+use super::Reader;
+use crate::error::Result;
+
+/// From so many vectors on, a graph trusts the likely bounds of distances, and not only the certain ones.
+const APPROXIMATE_FROM: usize = 10_000;
+
+/// The `count` nearest documents, with their distances.
+pub(super) fn nearest(
+    reader: Reader<'_>,
+    to: &Similarity,
+    count: usize,
+    among: &RoaringBitmap,
+) -> Result<Vec<(u32, f64)>> {
+    let mut candidates = candidates(reader, to, among, |all, probe| all.nearest(probe, count))?;
+    if is_approximate(reader, to) {
+        narrow(&mut candidates, to.vector.len());
+    }
+    let mut best = BinaryHeap::<([u8; 8], u64, u32)>::new();
+    // These are read in any case.
+    let first: Vec<u32> = candidates.iter().take(count).map(|it| it.document).collect();
+    let name = [&*reader.index.schema().fields[to.field].selector.text];
+    for (place, Candidate { document, at_least, .. }) in candidates.into_iter().enumerate() {
+        reader.fetch_ahead(&first, place, Some(Wanted::Fields(&name)))?;
+        let farthest = best.peek().map_or(f64::NEG_INFINITY, |it| unpack_score(it.0));
+        if best.len() == count && farthest <= at_least.into() {
+            break;
+        }
+        if let Some(distance) = read_distance(reader, to, document)? {
+            let order = reader.index.entry(document)?.order;
+            best.push((pack_score(distance), order, document));
+        }
+        if best.len() > count {
+            best.pop();
+        }
+    }
+    Ok(best.into_iter().map(|(distance, _, document)| (document, unpack_score(distance))).collect())
+}
+
+/// The documents within the radius.
+pub(super) fn within(
+    reader: Reader<'_>,
+    to: &Similarity,
+    among: &RoaringBitmap,
+) -> Result<RoaringBitmap> {
+    let mut inside = RoaringBitmap::new();
+    for it in candidates(reader, to, among, |all, probe| all.within(probe, to.radius, to.epsilon))?
+    {
+        if it.at_most <= to.radius
+            || read_distance(reader, to, it.document)?.is_some_and(|it| it <= to.radius.into())
+        {
+            inside.insert(it.document);
+        }
+    }
+    Ok(inside)
+}
+
+fn candidates<E>(
+    reader: Reader<'_>,
+    to: &Similarity,
+    among: &RoaringBitmap,
+    search: impl FnOnce(&VectorIndex, &Probe<'_>) -> std::result::Result<Vec<Candidate>, E>,
+) -> Result<Vec<Candidate>> {
+    let Reader { index, host, .. } = reader;
+    let Some(vectors) = index.vectors_of(to.field) else { return Ok(Vec::new()) };
+    let among = Some(among).filter(|among| among.len() < index.documents());
+    let is_cancelled = &|| host.check().is_err();
+    match search(vectors, &Probe { vector: &to.vector, among, effort: to.effort, is_cancelled }) {
+        Ok(found) => Ok(host.spend(1).map(|()| found)?),
+        Err(_) => Ok(host.check().and(Err(SearchError::Timeout))?),
+    }
+}
+
+fn is_approximate(reader: Reader<'_>, to: &Similarity) -> bool {
+    let kind = reader.index.schema().fields[to.field].kind;
+    matches!(kind, FieldKind::Vector(field) if field.shape.graph.is_some())
+        && reader.index.vectors_of(to.field).is_some_and(|it| it.len() >= APPROXIMATE_FROM)
+}
+
+/// The certain bounds assume that all errors of rounding point the same way. Their sum is likely
+/// smaller by the root of their number, so far fewer exact vectors must be read.
+fn narrow(candidates: &mut [Candidate], dimensions: usize) {
+    let factor = (1.5 / (dimensions as f32).sqrt()).min(1.0);
+    for candidate in candidates.iter_mut() {
+        let error = (candidate.at_most - candidate.at_least) / 2.0;
+        candidate.at_least += if error.is_finite() { error * (1.0 - factor) } else { 0.0 };
+    }
+    candidates.sort_by(|one, other| one.at_least.total_cmp(&other.at_least));
+}
+
+fn read_distance(reader: Reader<'_>, to: &Similarity, document: u32) -> Result<Option<f64>> {
+    let field = &reader.index.schema().fields[to.field];
+    let opened = reader.open(document, Wanted::Fields(&[&field.selector.text]))?;
+    Ok(opened.and_then(|opened| distance(reader.index.schema(), to, &opened)))
+}
+
+/// The distance of the nearest vector of a document, if it has one.
+pub(super) fn distance(schema: &Schema, to: &Similarity, opened: &Opened<'_>) -> Option<f64> {
+    let field = &schema.fields[to.field];
+    let FieldKind::Vector(kind) = &field.kind else { return None };
+    let vectors = opened.vectors(&field.selector, kind).ok()??;
+    let distances = vectors.iter().map(|vector| kind.shape.metric.distance(vector, &to.vector));
+    distances.reduce(f32::min).map(|distance| f64::from(distance) + 0.0)
+}

@@ -1,0 +1,96 @@
+//! Checks phrases and `SLOP`: whether a document has its words close enough to each other.
+
+use aryavarth_postings::Positions;
+use aryavarth_query::query::Proximity;
+use roaring::RoaringBitmap;
+
+use super::select::{Matches, Scoring, Words};
+use super::{ITEMS_OF_UNIT, Reader};
+use crate::columns::{ENTRIES, Entry};
+use crate::error::Result;
+
+/// Documents with about so many words are checked together. That bounds the memory for positions.
+const WORDS_AT_ONCE: usize = 1 << 20;
+
+impl Reader<'_> {
+    /// Those of `documents` that have a word of each part, close enough to the others.
+    pub(super) fn keep_close(
+        self,
+        documents: RoaringBitmap,
+        parts: &[Matches<'_>],
+        proximity: Proximity,
+    ) -> Result<RoaringBitmap> {
+        let sequence = Vec::from_iter(parts.iter().flat_map(sequence_of));
+        if sequence.len() < 2 {
+            return Ok(documents);
+        }
+        let mut close = RoaringBitmap::new();
+        for (layer, batch) in self.index.layers().batches(&documents) {
+            let entries = layer.column(ENTRIES)?;
+            let mut words = 0;
+            let has_room = |document: &u32, _: &u32| {
+                words += Entry::decode(entries.get(*document)).records as usize * sequence.len();
+                let has_room = words < WORDS_AT_ONCE;
+                words *= usize::from(has_room);
+                has_room
+            };
+            for documents in batch.chunk_by(has_room) {
+                let found = sequence.iter().map(|part| self.positions(part, documents));
+                let (found, mut lists) = (found.collect::<Result<Vec<_>>>()?, Vec::new());
+                // The positions at which a phrase can begin, modulo 64. Most documents have none.
+                let mut starts = vec![u64::MAX; documents.len()];
+                for (distance, part) in (0..).zip(&found).filter(|_| proximity == Proximity::PHRASE)
+                {
+                    starts
+                        .iter_mut()
+                        .zip(part.signatures())
+                        .for_each(|(it, own)| *it &= own.rotate_right(distance));
+                }
+                for (place, document) in documents.iter().enumerate().filter(|it| starts[it.0] != 0)
+                {
+                    lists.clear();
+                    lists.extend(found.iter().map(|it| it.nth(place)));
+                    if proximity.is_met(&lists, self.host)? {
+                        close.insert(*document);
+                    }
+                }
+            }
+        }
+        Ok(close)
+    }
+
+    /// Each of `documents` has one of the words.
+    fn positions(self, part: &[&Words<'_>], documents: &[u32]) -> Result<Positions> {
+        let mut found = Positions::default();
+        for words in part {
+            for (postings, _) in self.terms_in(words, documents)? {
+                let before = found.count();
+                postings.positions(documents, &mut found)?;
+                self.host.spend(1 + (found.count() - before) / ITEMS_OF_UNIT)?;
+            }
+        }
+        found.unite();
+        Ok(found)
+    }
+}
+
+/// The [words](words_of) of a part. For a phrase or another intersection, those of each of its parts.
+fn sequence_of<'m, 'r>(part: &'m Matches<'r>) -> Vec<Vec<&'m Words<'r>>> {
+    match &part.scoring {
+        Scoring::And(parts) => parts.iter().flat_map(sequence_of).collect(),
+        Scoring::Weighted(_, inner) => sequence_of(inner),
+        _ => words_of(part).into_iter().collect(),
+    }
+}
+
+/// The words of which a part needs one. `None` unless it is a word, or a union of words.
+fn words_of<'m, 'r>(part: &'m Matches<'r>) -> Option<Vec<&'m Words<'r>>> {
+    match &part.scoring {
+        Scoring::Words(words) => Some(vec![words]),
+        Scoring::Or(parts) => {
+            parts.iter().map(words_of).collect::<Option<Vec<_>>>().map(|it| it.concat())
+        }
+        Scoring::Weighted(_, inner) => words_of(inner),
+        _ => None,
+    }
+}

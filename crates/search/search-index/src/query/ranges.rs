@@ -1,0 +1,119 @@
+//! Finds documents by a range of numbers, or by a circle. A narrow range reads its terms; a wide one
+//! checks the column of each candidate.
+
+use std::ops::{Bound, RangeInclusive};
+
+use aryavarth_postings::Layer;
+use aryavarth_query::schema::{FieldKind, FieldNumber};
+use aryavarth_types::geo::Point;
+use roaring::RoaringBitmap;
+
+use super::collector::Collector;
+use super::{ITEMS_OF_UNIT, Reader};
+use crate::columns::{self, numbers};
+use crate::error::Result;
+use crate::terms::{Space, TermKind, integer_of, ordered};
+
+/// A little less than the length of a degree of latitude.
+const METERS_IN_A_DEGREE: f64 = 111_000.0;
+/// Reading a term takes as long as checking the values of so many documents.
+const VALUES_OF_TERM: usize = 32;
+
+impl Reader<'_> {
+    pub(super) fn range(
+        self,
+        field: FieldNumber,
+        (low, high): (Bound<f64>, Bound<f64>),
+        among: &RoaringBitmap,
+    ) -> Result<RoaringBitmap> {
+        if !matches!(self.index.schema().fields[field].kind, FieldKind::Numeric) {
+            return Ok(RoaringBitmap::new());
+        }
+        let bound = |bound, step: i64, unbounded| match bound {
+            Bound::Included(number) => ordered(number),
+            Bound::Excluded(number) => ordered(number).saturating_add_signed(step),
+            Bound::Unbounded => unbounded,
+        };
+        let range = bound(low, 1, 0)..=bound(high, -1, u64::MAX);
+        self.filter(field, &range, among, |value| {
+            numbers(value).any(|it| range.contains(&ordered(it)))
+        })
+    }
+
+    pub(super) fn circle(
+        self,
+        field: FieldNumber,
+        center: Point,
+        radius: f64,
+        among: &RoaringBitmap,
+    ) -> Result<RoaringBitmap> {
+        if !matches!(self.index.schema().fields[field].kind, FieldKind::Geo) {
+            return Ok(RoaringBitmap::new());
+        }
+        let degrees = radius / METERS_IN_A_DEGREE;
+        let band = ordered(center.latitude - degrees)..=ordered(center.latitude + degrees);
+        let is_inside = |point: &[[u8; 8]; 2]| {
+            let [longitude, latitude] = point.map(f64::from_le_bytes);
+            band.contains(&ordered(latitude))
+                && center.distance(Point { longitude, latitude }) <= radius
+        };
+        self.filter(field, &band, among, |value| {
+            value.as_chunks().0.as_chunks().0.iter().any(is_inside)
+        })
+    }
+
+    /// The documents whose values `accepts` accepts. Each of them has a term in `range`.
+    fn filter(
+        self,
+        field: FieldNumber,
+        range: &RangeInclusive<u64>,
+        among: &RoaringBitmap,
+        accepts: impl Fn(&[u8]) -> bool,
+    ) -> Result<RoaringBitmap> {
+        let mut accepted = RoaringBitmap::new();
+        for layer in self.index.layers().all() {
+            let count = among.range_cardinality(layer.documents()) as usize;
+            if count == 0 || range.is_empty() {
+                continue;
+            }
+            let narrowed = self.by_terms(layer, field, range, count)?.map(|it| it & among);
+            let (column, mut bytes) = (layer.column(columns::values(field))?, 0);
+            let mut candidates =
+                narrowed.as_ref().unwrap_or(among).range(layer.documents()).peekable();
+            while candidates.peek().is_some() {
+                accepted.extend(candidates.by_ref().take(256).filter(|document| {
+                    let value = column.get(*document);
+                    bytes += 8 + value.len();
+                    accepts(value)
+                }));
+                self.host.spend(1 + std::mem::take(&mut bytes) / 8 / ITEMS_OF_UNIT)?;
+            }
+        }
+        Ok(accepted)
+    }
+
+    /// The documents with a term in the range. `None` if checking so many `candidates` is faster.
+    fn by_terms(
+        self,
+        layer: Layer<'_>,
+        field: FieldNumber,
+        range: &RangeInclusive<u64>,
+        candidates: usize,
+    ) -> Result<Option<RoaringBitmap>> {
+        let space = Space::of(TermKind::Number, field);
+        let [first, last] = [range.start(), range.end()].map(|it| space.term(&it.to_be_bytes()));
+        let (most, mut left) = (candidates / VALUES_OF_TERM, candidates);
+        if most == 0 || layer.count_between(&first, &last, most)? == most {
+            return Ok(None);
+        }
+        let (mut terms, mut found) = (layer.terms_from(&first)?, Collector::new(layer));
+        while let Some((term, postings)) = terms.next_with(&space.0)
+            && range.contains(&integer_of(term))
+        {
+            let Some(rest) = left.checked_sub(postings.count()) else { return Ok(None) };
+            left = rest;
+            found.add(&postings, self.host)?;
+        }
+        Ok(Some(found.finish()))
+    }
+}

@@ -1,0 +1,350 @@
+//! Runs a request: ranks the documents that match, and reads their fields.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use aryavarth_query::aggregate::{Aggregation, Pipeline};
+use aryavarth_query::budget::{BYTES_OF_UNIT, sort, weight};
+use aryavarth_query::document::{JsonForm, Opened};
+use aryavarth_query::error::invalid;
+use aryavarth_query::request::Origin;
+use aryavarth_query::row::lookup_cost;
+use aryavarth_query::{
+    Content, Found, Host, Kind, Listing, Part, Rank, Request, Row, Value, Wanted,
+};
+use roaring::RoaringBitmap;
+
+use super::groups::Grouping;
+use super::score::Scores;
+use super::select::Matches;
+use super::{ITEMS_OF_UNIT, Reader, nearest};
+use crate::columns::{self, ENTRIES, Entry};
+use crate::error::Result;
+use crate::index::Index;
+
+/// A document that matches.
+#[derive(Clone, Copy)]
+struct Hit<'r> {
+    document: u32,
+    order: u64,
+    score: f64,
+    /// Its value in the column that was asked for.
+    value: &'r [u8],
+}
+
+/// One request in one index.
+struct Run<'r> {
+    reader: Reader<'r>,
+    request: &'r Request,
+    matches: Matches<'r>,
+    scores: Scores<'r>,
+    /// Empty unless the query has `KNN`.
+    distances: BTreeMap<u32, f64>,
+}
+
+impl Index {
+    /// Runs a request that was parsed with the schema of this index.
+    ///
+    /// # Errors
+    /// Those of `host`, and of the expressions of an aggregation. If a file is corrupt.
+    pub fn search(&self, request: &Request, part: Part<'_>, host: &dyn Host) -> Result<Found> {
+        // A script can repeat a search that is too short for any other check.
+        host.check()?;
+        let reader = Reader { index: self, host, part, max_terms: request.expansion.max_terms };
+        let mut among = Cow::Borrowed(self.indexed());
+        if let Some(keys) = &request.keys {
+            let mut named = RoaringBitmap::new();
+            for key in keys {
+                host.spend(1 + self.segments().len() + key.len() / BYTES_OF_UNIT)?;
+                named.extend(self.find(key)?);
+            }
+            among = Cow::Owned(named & self.indexed());
+        }
+        let mut matches = reader.select(&request.query.filter, &among)?;
+        // Last, because it visits each document.
+        matches.documents = self.restrict(matches.documents, part)?;
+        let mut distances = BTreeMap::new();
+        if let Some(it) = &request.query.nearest {
+            distances.extend(nearest::nearest(reader, &it.to, it.count, &matches.documents)?);
+            matches.documents = distances.keys().collect();
+        }
+        let (total, scores) = (matches.documents.len(), Scores::new(reader, request.scorer));
+        let run = Run { reader, request, matches, scores, distances };
+        match &request.kind {
+            Kind::Search(listing) => Ok(Found { total, rows: run.list(listing)? }),
+            Kind::Aggregate(aggregation) => run.aggregate(aggregation),
+        }
+    }
+}
+
+/// Number of documents that are fetched from the disk at the same time.
+const FETCHED: usize = 32;
+
+impl<'r> Reader<'r> {
+    /// Called before each of many documents is opened, with its place in `all`.
+    pub fn fetch_ahead(self, all: &[u32], place: usize, wanted: Option<Wanted<'_>>) -> Result<()> {
+        if let Some(wanted) = wanted.filter(|_| place.is_multiple_of(FETCHED) && place < all.len())
+        {
+            let next = all[place..].iter().take(FETCHED);
+            let keys: Vec<_> = next.map(|it| self.index.key(*it)).collect::<Result<_>>()?;
+            self.host.fetch(&keys, wanted);
+        }
+        Ok(())
+    }
+
+    /// `None` only while all keys are being removed.
+    pub fn open(self, document: u32, wanted: Wanted<'_>) -> Result<Option<Opened<'r>>> {
+        let host = self.host;
+        host.check()?;
+        let content = host.read(self.index.key(document)?, wanted)?;
+        Ok(content.map(|content| Opened::new(content, host)))
+    }
+}
+
+impl<'r> Run<'r> {
+    /// Shows all documents that match, with their values in a column.
+    #[inline]
+    fn each_hit(
+        &self,
+        scores: Option<&Scores<'_>>,
+        column: Option<usize>,
+        mut show: impl FnMut(Hit<'r>) -> Result<()>,
+    ) -> Result<()> {
+        let query = &self.request.query;
+        let scores = scores.filter(|_| query.nearest.is_none() || !query.has_no_filter());
+        for (layer, batch) in self.reader.index.layers().batches(&self.matches.documents) {
+            self.reader.host.spend(1 + batch.len() / ITEMS_OF_UNIT)?;
+            let entries = layer.column(ENTRIES)?;
+            let values = column.map(|number| layer.column(number)).transpose()?;
+            let scores = scores.map(|it| it.of(&self.matches, &batch, entries)).transpose()?;
+            for (&document, score) in
+                batch.iter().zip(scores.unwrap_or_else(|| vec![0.0; batch.len()]))
+            {
+                let order = Entry::decode(entries.get(document)).order;
+                show(Hit {
+                    document,
+                    order,
+                    score,
+                    value: values.map_or(&[], |it| it.get(document)),
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn distance(&self, document: u32) -> f64 {
+        self.distances.get(&document).map_or(0.0, |distance| *distance)
+    }
+
+    #[inline]
+    fn rank(&self, document: u32, order: u64, score: f64) -> Rank {
+        Rank { score, distance: self.distance(document), order, sort_key: Value::Null }
+    }
+
+    fn list(&self, listing: &Listing) -> Result<Vec<Row>> {
+        let window = match self.reader.part {
+            Part::Whole => listing.window.clone(),
+            // Which of them are among the nearest of all shards is not known yet.
+            Part::Slots(_) if self.request.query.nearest.is_some() => 0..usize::MAX,
+            Part::Slots(_) => 0..listing.window.end,
+        };
+        if window.is_empty() {
+            return Ok(Vec::new());
+        }
+        let keep_best = |ranked: &mut Vec<(u32, Rank)>| {
+            let weight = weight(ranked.iter().map(|(_, rank)| rank.sort_key.memory()));
+            sort(ranked, weight, self.reader.host, &|one, other| listing.compare(&one.1, &other.1))
+                .map(|()| ranked.truncate(window.end))
+        };
+        let (mut ranked, mut worst_kept) = (Vec::new(), None::<Rank>);
+        let origin = listing.sort.as_ref().map(|(origin, _)| origin);
+        let column = match origin {
+            Some(&Origin::Column(field)) => {
+                Some(columns::sort_keys(field, &self.request.schema.fields[field]))
+            }
+            _ => None,
+        };
+        let is_scored = origin.is_none() || listing.shows_scores;
+        self.each_hit(is_scored.then_some(&self.scores), column, |hit| {
+            if origin.is_none() && worst_kept.as_ref().is_some_and(|worst| hit.score < worst.score)
+            {
+                return Ok(());
+            }
+            let mut rank = self.rank(hit.document, hit.order, hit.score);
+            if let Some(origin) = origin {
+                rank.sort_key = self.sort_key(hit, &rank, origin)?;
+            }
+            if worst_kept.as_ref().is_none_or(|worst| listing.compare(&rank, worst).is_lt()) {
+                ranked.push((hit.document, rank));
+            }
+            if ranked.len() / 2 > window.end {
+                keep_best(&mut ranked)?;
+                worst_kept = ranked.last().map(|(_, rank)| rank.clone());
+            }
+            Ok(())
+        })?;
+        keep_best(&mut ranked)?;
+        let (mut rows, names) = (Vec::new(), self.request.needed_fields());
+        ranked.drain(..window.start.min(ranked.len()));
+        let documents: Vec<u32> = ranked.iter().map(|(document, _)| *document).collect();
+        let wanted = self.wanted(&names);
+        for (place, (document, rank)) in ranked.into_iter().enumerate() {
+            self.reader.fetch_ahead(&documents, place, wanted)?;
+            rows.extend(self.row(document, rank, wanted)?);
+            self.reader.host.spend(1)?;
+        }
+        Ok(rows)
+    }
+
+    fn aggregate(&self, aggregation: &Aggregation) -> Result<Found> {
+        let Reader { host, part, .. } = self.reader;
+        let (is_whole, has_nearest) =
+            (matches!(part, Part::Whole), self.request.query.nearest.is_some());
+        let mut pipeline = Pipeline::new(if is_whole { &aggregation.steps } else { &[] }, host);
+        if is_whole
+            && !has_nearest
+            && let Some(grouping) = Grouping::of(self.reader.index, self.request, aggregation)
+        {
+            grouping.run(self.reader, &self.matches.documents, &mut pipeline)?;
+        } else {
+            let most =
+                if is_whole || !has_nearest { aggregation.needed_rows() } else { usize::MAX };
+            self.push_rows(most, &mut pipeline)?;
+        }
+        Ok(pipeline.finish(self.matches.documents.len())?)
+    }
+
+    /// Passes on the `most` nearest documents, or the oldest ones.
+    fn push_rows(&self, most: usize, pipeline: &mut Pipeline<'_>) -> Result<()> {
+        type Ranked = (u32, u64, f64);
+        let host = self.reader.host;
+        let keep_first = |hits: &mut Vec<Ranked>| {
+            let compare = |a: &Ranked, b: &Ranked| {
+                self.distance(a.0).total_cmp(&self.distance(b.0)).then(a.1.cmp(&b.1))
+            };
+            sort(hits, 1, host, &compare).map(|()| hits.truncate(most))
+        };
+        let capacity = (self.matches.documents.len() as usize).min(most.saturating_mul(2).max(64));
+        host.reserve(capacity * size_of::<Ranked>())?;
+        let mut hits = Vec::with_capacity(capacity);
+        let is_scored = self.request.outputs.iter().any(|(_, it)| matches!(it, Origin::Score));
+        self.each_hit(is_scored.then_some(&self.scores), None, |hit| {
+            if hits.len() == capacity {
+                keep_first(&mut hits)?;
+            }
+            hits.push((hit.document, hit.order, hit.score));
+            Ok(())
+        })?;
+        keep_first(&mut hits)?;
+        let names = self.request.needed_fields();
+        let wanted = self.wanted(&names);
+        for hits in hits.chunks(FETCHED) {
+            self.reader.fetch_ahead(&Vec::from_iter(hits.iter().map(|hit| hit.0)), 0, wanted)?;
+            for &(document, order, score) in hits {
+                let row = self.row(document, self.rank(document, order, score), wanted)?;
+                row.map_or(Ok(()), |row| pipeline.push(row))?;
+            }
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn sort_key(&self, hit: Hit<'_>, rank: &Rank, origin: &Origin) -> Result<Value> {
+        let key = match (origin, origin.field(&self.request.schema)) {
+            (Origin::Column(field), _) => {
+                columns::sort_key(&self.request.schema.fields[*field], hit.value)
+            }
+            (_, name) => {
+                let opened =
+                    name.map(|name| self.reader.open(hit.document, Wanted::Fields(&[name])));
+                self.value(hit.document, rank, origin, opened.transpose()?.flatten().as_ref())?
+                    .unwrap_or_default()
+            }
+        };
+        if let Value::Text(text) = &key
+            && text.len() >= BYTES_OF_UNIT
+        {
+            self.reader.host.spend(text.len() / BYTES_OF_UNIT)?;
+        }
+        Ok(key)
+    }
+
+    /// What a row needs of its key, if anything. `names` are the fields of a hash that the request names.
+    fn wanted<'n>(&self, names: &'n [&'n [u8]]) -> Option<Wanted<'n>> {
+        match self.request.shows_all_fields {
+            true => Some(Wanted::All),
+            false => (!names.is_empty()).then_some(Wanted::Fields(names)),
+        }
+    }
+
+    fn row(&self, document: u32, rank: Rank, wanted: Option<Wanted<'_>>) -> Result<Option<Row>> {
+        let Request { outputs, shows_all_fields, schema, .. } = self.request;
+        let mut opened = None;
+        if let Some(wanted) = wanted {
+            let Some(found) = self.reader.open(document, wanted)? else { return Ok(None) };
+            opened = Some(found);
+        }
+        let mut fields = Vec::new();
+        for (name, origin) in outputs {
+            let value = self.value(document, &rank, origin, opened.as_ref())?;
+            // A request can name a long field many times.
+            let bytes = name.len() + value.as_ref().map_or(0, Value::memory);
+            self.reader.host.spend(1 + bytes / BYTES_OF_UNIT)?;
+            fields.extend(value.map(|value| (name.clone(), value)));
+        }
+        if let Some(why) = opened.as_ref().and_then(|opened| opened.failure.get()) {
+            return Err(invalid(format!("ERR a path cannot be followed: {why}")).into());
+        }
+        let payload = schema.payload_field.as_ref().zip(opened.as_ref());
+        let payload = payload.and_then(|(field, opened)| opened.value(field, JsonForm::First));
+        if let Some(opened) = opened.filter(|_| *shows_all_fields) {
+            let is_new = |name: &[u8]| outputs.iter().all(|(known, _)| known != name);
+            for (name, text) in all_fields(opened.content, self.request.json_form) {
+                self.reader.host.spend(1 + lookup_cost(outputs.len(), &name))?;
+                if is_new(&name) {
+                    fields.push((name, Value::Text(text)));
+                }
+            }
+        }
+        let key = self.reader.index.key(document)?.to_vec();
+        Ok(Some(Row { key, rank, payload: payload.unwrap_or_default(), fields }))
+    }
+
+    fn value(
+        &self,
+        document: u32,
+        rank: &Rank,
+        origin: &Origin,
+        opened: Option<&Opened<'_>>,
+    ) -> Result<Option<Value>> {
+        let (index, schema) = (self.reader.index, &self.request.schema);
+        Ok(match origin {
+            Origin::Key => Some(Value::Text(index.key(document)?.to_vec())),
+            Origin::Score => Some(Value::Number(rank.score)),
+            Origin::Nearest => Some(Value::Number(rank.distance)),
+            Origin::Range(to) => {
+                let distance = opened.and_then(|opened| nearest::distance(schema, to, opened));
+                distance.filter(|distance| *distance <= to.radius.into()).map(Value::Number)
+            }
+            Origin::Column(number) => {
+                let field = &schema.fields[*number];
+                let bytes = index.layers().value(columns::sort_keys(*number, field), document)?;
+                Some(columns::sort_key(field, bytes)).filter(|it| *it != Value::Null)
+            }
+            Origin::Stored(selector) => {
+                opened.and_then(|it| it.value(selector, self.request.json_form))
+            }
+        })
+    }
+}
+
+fn all_fields(content: Content, form: JsonForm) -> Vec<(Vec<u8>, Vec<u8>)> {
+    match (content, form) {
+        (Content::Hash(fields), _) => fields,
+        (Content::Json(text), JsonForm::First) => vec![(b"$".to_vec(), text)],
+        (Content::Json(text), JsonForm::All) => {
+            vec![(b"$".to_vec(), [b"[", &*text, b"]"].concat())]
+        }
+    }
+}

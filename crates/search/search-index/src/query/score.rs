@@ -1,0 +1,143 @@
+//! How well a document matches the words of a query.
+
+use aryavarth_postings::Column;
+use aryavarth_query::request::Scorer;
+
+use super::select::{Matches, Scoring, Words};
+use super::{ITEMS_OF_UNIT, Reader};
+use crate::columns::Entry;
+use crate::error::Result;
+
+/// The constants of BM25 (Robertson and Zaragoza, "The Probabilistic Relevance Framework", 2009). Redis has
+/// the first in 32 bits.
+const K1: f64 = 1.2_f32 as f64;
+const B: f64 = 0.75;
+
+/// Scores the documents of one search.
+pub(super) struct Scores<'r> {
+    reader: Reader<'r>,
+    scorer: Scorer,
+    /// Number of documents in the index.
+    count: f64,
+    average_length: f64,
+}
+
+impl<'r> Scores<'r> {
+    pub fn new(reader: Reader<'r>, scorer: Scorer) -> Scores<'r> {
+        let count = reader.index.documents() as f64;
+        Scores {
+            reader,
+            scorer,
+            count,
+            average_length: ratio(reader.index.summary().length, count),
+        }
+    }
+
+    /// The scores of a batch of documents that match. `entries` is the column of their layer.
+    pub fn of(
+        &self,
+        matches: &Matches<'_>,
+        documents: &[u32],
+        entries: Column<'_>,
+    ) -> Result<Vec<f64>> {
+        let mut scores = self.sums(matches, documents, entries)?;
+        for (sum, document) in scores.iter_mut().zip(documents) {
+            let entry = Entry::decode(entries.get(*document));
+            let own = f64::from(entry.score);
+            *sum = match self.scorer {
+                Scorer::Bm25 | Scorer::OldBm25 => own * *sum,
+                Scorer::Bm25Tanh => (own * *sum / 4.0).tanh(),
+                Scorer::TfIdf => ratio(own * *sum, entry.top_frequency.into()),
+                Scorer::TfIdfByLength => ratio(own * *sum, entry.length.into()),
+                Scorer::DisMax => *sum,
+                Scorer::DocumentScore => own,
+                Scorer::Hamming => 0.0,
+            };
+        }
+        Ok(scores)
+    }
+
+    fn sums(
+        &self,
+        matches: &Matches<'_>,
+        documents: &[u32],
+        entries: Column<'_>,
+    ) -> Result<Vec<f64>> {
+        self.reader.host.spend(1 + documents.len() / ITEMS_OF_UNIT)?;
+        let (parts, weight) = match &matches.scoring {
+            Scoring::Nothing => return Ok(vec![0.0; documents.len()]),
+            // Not by the length of the document, so that filters keep the order of the writes.
+            Scoring::Constant => return Ok(vec![1.0; documents.len()]),
+            Scoring::Words(words) => return self.of_words(words, documents, entries),
+            Scoring::And(parts) | Scoring::Or(parts) => (&parts[..], 1.0),
+            Scoring::Optional(part) => (std::slice::from_ref(&**part), 1.0),
+            Scoring::Weighted(weight, part) => (std::slice::from_ref(&**part), *weight),
+        };
+        let is_union = matches!(matches.scoring, Scoring::Or(_) | Scoring::Optional(_));
+        let mut sums = vec![0.0; documents.len()];
+        for part in parts {
+            if !is_union {
+                let of_part = self.sums(part, documents, entries)?;
+                sums.iter_mut().zip(of_part).for_each(|(sum, score)| *sum += weight * score);
+                continue;
+            }
+            self.reader.host.spend(documents.len() / ITEMS_OF_UNIT)?;
+            let matching =
+                sums.iter_mut().zip(documents).filter(|(_, it)| part.documents.contains(**it));
+            let (sums, matching): (Vec<_>, Vec<u32>) = matching.unzip();
+            for (sum, score) in sums.into_iter().zip(self.sums(part, &matching, entries)?) {
+                *sum = if self.scorer == Scorer::DisMax { score.max(*sum) } else { *sum + score };
+            }
+        }
+        Ok(sums)
+    }
+
+    fn of_words(
+        &self,
+        words: &Words<'_>,
+        documents: &[u32],
+        entries: Column<'_>,
+    ) -> Result<Vec<f64>> {
+        let mut scores = vec![0.0; documents.len()];
+
+        for (postings, weight) in self.reader.terms_in(words, documents)? {
+            self.reader.host.spend(1 + postings.count().min(documents.len()) / ITEMS_OF_UNIT)?;
+            postings.frequencies(documents, |place, count| {
+                scores[place] += f64::from(count) * weight
+            })?;
+        }
+        let rarity = self.rarity(words.documents as f64);
+        for (score, document) in scores.iter_mut().zip(documents) {
+            *score = rarity * self.saturated(*score, &Entry::decode(entries.get(*document)));
+        }
+        Ok(scores)
+    }
+
+    /// The inverse document frequency of a word that so many documents have.
+    fn rarity(&self, documents: f64) -> f64 {
+        match self.scorer {
+            Scorer::Bm25 | Scorer::Bm25Tanh => {
+                ((self.count - documents + 0.5) / (documents + 0.5)).ln_1p()
+            }
+            Scorer::DisMax => 1.0,
+            _ => (1.0 + self.count / documents).log2().floor(),
+        }
+    }
+
+    /// What a frequency counts for.
+    #[inline]
+    fn saturated(&self, frequency: f64, entry: &Entry) -> f64 {
+        match self.scorer {
+            Scorer::Bm25 | Scorer::Bm25Tanh => {
+                let length = ratio(entry.length.into(), self.average_length);
+                frequency * (K1 + 1.0) / (frequency + K1 * (1.0 - B + B * length))
+            }
+            Scorer::OldBm25 => frequency / (frequency + K1 * (0.5 + 0.5 * self.average_length)),
+            _ => frequency,
+        }
+    }
+}
+
+fn ratio(dividend: f64, divisor: f64) -> f64 {
+    if divisor > 0.0 { dividend / divisor } else { 0.0 }
+}

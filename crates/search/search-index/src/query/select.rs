@@ -1,0 +1,167 @@
+//! Finds the documents that match a query.
+
+use aryavarth_postings::Postings;
+use aryavarth_query::budget::BYTES_OF_UNIT;
+use aryavarth_query::query::{Node, Pattern, Proximity};
+use aryavarth_query::schema::FieldNumber;
+use roaring::{MultiOps, RoaringBitmap};
+
+use super::collector::Collector;
+use super::{ITEMS_OF_UNIT, Reader, nearest};
+use crate::error::Result;
+use crate::terms::{Space, TermKind};
+
+/// The documents that match a part of a query, and what it adds to their scores.
+pub(super) struct Matches<'r> {
+    pub documents: RoaringBitmap,
+    pub scoring: Scoring<'r>,
+}
+
+pub(super) enum Scoring<'r> {
+    Nothing,
+    /// A condition without words.
+    Constant,
+    Words(Words<'r>),
+    And(Vec<Matches<'r>>),
+    Or(Vec<Matches<'r>>),
+    Optional(Box<Matches<'r>>),
+    Weighted(f64, Box<Matches<'r>>),
+}
+
+/// The terms that a word of the query stands for.
+pub(super) struct Words<'r> {
+    /// For each layer, with the weights of their fields.
+    pub terms: Vec<Vec<(Postings<'r>, f64)>>,
+    /// Number of documents in the whole index that have one.
+    pub documents: u64,
+}
+
+impl<'r> Reader<'r> {
+    /// The terms of a word that a batch of documents may have.
+    pub fn terms_in<'w>(
+        self,
+        words: &'w Words<'r>,
+        documents: &[u32],
+    ) -> Result<impl Iterator<Item = &'w (Postings<'r>, f64)>> {
+        let terms =
+            documents.first().map_or(&[][..], |it| &words.terms[self.index.layers().place_of(*it)]);
+        self.host.spend(terms.len() / ITEMS_OF_UNIT)?;
+        Ok(terms.iter().filter(|(postings, _)| postings.may_have(documents)))
+    }
+
+    /// Those of the documents `among` that match.
+    pub fn select(self, node: &Node, among: &RoaringBitmap) -> Result<Matches<'r>> {
+        let constant = |documents| Matches { documents, scoring: Scoring::Constant };
+        let matches = match node {
+            Node::All => constant(among.clone()),
+            Node::And(nodes, proximity) => self.intersection(nodes, *proximity, among)?,
+            Node::Or(nodes) => {
+                let parts: Vec<_> =
+                    nodes.iter().map(|it| self.select(it, among)).collect::<Result<_>>()?;
+                let documents = parts.iter().map(|part| &part.documents).union();
+                // A long list of tags would make each score costly.
+                match parts.iter().all(|part| matches!(part.scoring, Scoring::Constant)) {
+                    true => constant(documents),
+                    false => Matches { documents, scoring: Scoring::Or(parts) },
+                }
+            }
+            Node::Not(node) => {
+                let documents = among - self.select(node, among)?.documents;
+                Matches { documents, scoring: Scoring::Nothing }
+            }
+            Node::Optional(node) => {
+                let scoring = Scoring::Optional(self.select(node, among)?.into());
+                Matches { documents: among.clone(), scoring }
+            }
+            Node::Weighted(weight, node) => {
+                let part = self.select(node, among)?;
+                let documents = part.documents.clone();
+                Matches { documents, scoring: Scoring::Weighted(*weight, part.into()) }
+            }
+            Node::Term(fields, pattern) => self.term(fields, pattern, among)?,
+            Node::Range(field, range) => constant(self.range(*field, *range, among)?),
+            Node::Circle(field, center, radius) => {
+                constant(self.circle(*field, *center, *radius, among)?)
+            }
+            Node::Missing(field) => constant(self.lacking(*field)? & among),
+            Node::Similar(to) => Matches {
+                documents: nearest::within(
+                    self,
+                    to,
+                    &self.index.restrict(among.clone(), self.part)?,
+                )?,
+                scoring: Scoring::Nothing,
+            },
+        };
+        let bytes = matches.documents.serialized_size();
+        self.host.spend(1 + among.len() as usize / 4096 + bytes / BYTES_OF_UNIT)?;
+        Ok(matches)
+    }
+
+    fn intersection(
+        self,
+        nodes: &[Node],
+        proximity: Proximity,
+        among: &RoaringBitmap,
+    ) -> Result<Matches<'r>> {
+        // Conditions whose cost grows with the number of candidates come last.
+        let mut nodes = Vec::from_iter(nodes.iter().enumerate());
+        nodes.sort_by_key(|(_, node)| match node {
+            Node::Similar(_) => 2,
+            Node::Range(..) | Node::Circle(..) => 1,
+            _ => 0,
+        });
+        let mut parts: Vec<(usize, Matches<'_>)> = Vec::new();
+        for (place, node) in nodes {
+            parts.push((
+                place,
+                self.select(node, parts.last().map_or(among, |it| &it.1.documents))?,
+            ));
+        }
+        let mut documents = parts.last().map_or(among, |(_, part)| &part.documents).clone();
+        parts.sort_by_key(|(place, _)| *place);
+        let parts = Vec::from_iter(parts.into_iter().map(|(_, part)| part));
+        if proximity != Proximity::ANY {
+            documents = self.keep_close(documents, &parts, proximity)?;
+        }
+        Ok(Matches { documents, scoring: Scoring::And(parts) })
+    }
+
+    fn term(
+        self,
+        fields: &[FieldNumber],
+        pattern: &Pattern,
+        among: &RoaringBitmap,
+    ) -> Result<Matches<'r>> {
+        let is_text = fields.iter().any(|field| self.index.schema().fields[*field].is_text());
+        let mut found = Vec::from_iter(self.index.layers().all().map(Collector::new));
+        let mut terms = vec![Vec::new(); found.len()];
+        self.expand(fields, pattern, |layer, postings, weight| {
+            found[layer].add(&postings, self.host)?;
+            terms[layer].extend(is_text.then_some((postings, weight)));
+            Ok(())
+        })?;
+        let documents = found.into_iter().fold(RoaringBitmap::new(), |all, it| all | it.finish());
+        let scoring = match is_text {
+            true => Scoring::Words(Words {
+                terms,
+                documents: documents.intersection_len(self.index.indexed()),
+            }),
+            false => Scoring::Constant,
+        };
+        Ok(Matches { documents: documents & among, scoring })
+    }
+
+    fn lacking(self, field: FieldNumber) -> Result<RoaringBitmap> {
+        let mut documents = RoaringBitmap::new();
+        for layer in self.index.layers().all() {
+            let Some(postings) = layer.find(&Space::of(TermKind::Missing, field).0)? else {
+                continue;
+            };
+            let mut found = Collector::new(layer);
+            found.add(&postings, self.host)?;
+            documents |= found.finish();
+        }
+        Ok(documents)
+    }
+}

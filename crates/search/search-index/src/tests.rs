@@ -1,0 +1,321 @@
+//! Random documents, changes and queries. The index must answer as the model does, also in parts.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use aryavarth::disk::MemoryDisk;
+use aryavarth_postings::{Destination, Folder};
+use aryavarth_query::document::{Document, Opened};
+use aryavarth_query::*;
+use aryavarth_resp::{OwnedRequest, Protocol, Reply, ReplyDecoder};
+use fastrand::Rng;
+
+use crate::model::Model;
+use crate::{Counts, Effort, Index, SavedGraphs};
+
+const WORDS: [&str; 12] =
+    ["run", "runs", "running", "runner", "cat", "cats", "dog", "dig", "the", "über", "a_b", "42"];
+const TAGS: [&str; 5] = ["red", "Red", "reed", "blue", "light blue"];
+const FIELDS: &str = "t TEXT WEIGHT 2|u TEXT NOSTEM SORTABLE|g TAG INDEXMISSING SORTABLE|n NUMERIC|p GEO|\
+    v VECTOR FLAT 6 TYPE FLOAT32 DIM 3 DISTANCE_METRIC L2|\
+    w VECTOR HNSW 6 TYPE FLOAT32 DIM 3 DISTANCE_METRIC COSINE";
+const DEFAULTS: Defaults = Defaults::UNLIMITED;
+
+#[derive(Default)]
+struct Keys(BTreeMap<Vec<u8>, Content>);
+
+impl Memory for Keys {
+    fn reserve(&self, _: usize) -> Result<()> {
+        Ok(())
+    }
+}
+
+impl Host for Keys {
+    fn read(&self, key: &[u8], _: Wanted<'_>) -> Result<Option<Content>> {
+        Ok(self.0.get(key).cloned())
+    }
+
+    fn check(&self) -> Result<()> {
+        Ok(())
+    }
+}
+
+fn schema(source: Source) -> Arc<Schema> {
+    let text = match source {
+        Source::Hash => format!("SCHEMA {}", FIELDS.replace('|', " ")),
+        Source::Json => FIELDS.split('|').fold("ON JSON SCHEMA".to_owned(), |text, field| {
+            format!("{text} $.{}[*] AS {field}", &field[..1])
+        }),
+    };
+    Arc::new(Schema::parse(OwnedRequest::of(text.split(' ').map(str::as_bytes)).args()).unwrap())
+}
+
+fn pick<'a>(random: &mut Rng, all: &[&'a str]) -> &'a str {
+    all[random.usize(..all.len())]
+}
+
+fn text(random: &mut Rng, most: usize) -> String {
+    (0..random.usize(1..=most)).map(|_| pick(random, &WORDS)).collect::<Vec<_>>().join(" ")
+}
+
+/// Around the length from which a term has only a part of its text.
+fn long_tag(random: &mut Rng) -> String {
+    "re".repeat([118, 120, 200][random.usize(..3)]) + pick(random, &["", "blue", "blues"])
+}
+
+fn vector(random: &mut Rng) -> [f32; 3] {
+    [(); 3].map(|()| random.f32() * 2.0 - 1.0)
+}
+
+fn bytes(vector: [f32; 3]) -> Vec<u8> {
+    vector.map(f32::to_le_bytes).concat()
+}
+
+/// A value of a field in a hash, and in JSON.
+fn value(random: &mut Rng, field: char) -> (Vec<u8>, String) {
+    let text = match field {
+        't' | 'u' => text(random, 6),
+        'g' if random.u8(..8) == 0 => long_tag(random),
+        'g' => pick(random, &TAGS).to_owned(),
+        'p' => format!("{},{}", random.i32(-2..3), random.i32(-2..3)),
+        'n' if random.u8(..30) == 0 => "no number".to_owned(),
+        'n' => {
+            let number = random.i32(-5..6).to_string();
+            return (number.clone().into(), number);
+        }
+        _ => {
+            let vector = vector(random);
+            return (bytes(vector), format!("{vector:?}"));
+        }
+    };
+    (text.clone().into(), format!("\"{text}\""))
+}
+
+fn content(random: &mut Rng, source: Source) -> Content {
+    let fields: Vec<char> = "tugnpvw".chars().filter(|_| random.u8(..5) > 0).collect();
+    if source == Source::Hash {
+        return Content::Hash(
+            fields.into_iter().map(|it| (vec![it as u8], value(random, it).0)).collect(),
+        );
+    }
+    let members = fields.into_iter().map(|field| {
+        let values: Vec<_> = (0..random.u8(..3)).map(|_| value(random, field).1).collect();
+        format!("\"{field}\":[{}]", values.join(","))
+    });
+    Content::Json(format!("{{{}}}", members.collect::<Vec<_>>().join(",")).into())
+}
+
+fn query(random: &mut Rng, depth: u8) -> String {
+    let [low, high] =
+        [(); 2].map(|()| format!("{}{}", pick(random, &["", "("]), random.i32(-5..6)));
+    match random.u8(if depth == 0 { 5 } else { 0 }..19) {
+        0 | 1 => format!("({} {})", query(random, depth - 1), query(random, depth - 1)),
+        2 => format!("({} | {})", query(random, depth - 1), query(random, depth - 1)),
+        3 => format!("-{}", query(random, depth - 1)),
+        4 => format!("(~{})", query(random, depth - 1)),
+        5 | 6 => format!("{}({})", pick(random, &["", "@t:", "@u:", "@t|u:"]), text(random, 1)),
+        7 => format!("\"{}\"", text(random, 3)),
+        8 => format!(
+            "({} (cat|run))=>{{$slop:{}; $inorder:{}}}",
+            text(random, 2),
+            random.u8(..3),
+            random.bool()
+        ),
+        9 => pick(random, &["run*", "*s", "*nn*", "%dug%", "%%runer%%", "w'c?t*'"]).to_owned(),
+        10 if random.bool() => format!("@g:{{{}{}}}", long_tag(random), pick(random, &["", "*"])),
+        10 | 11 => {
+            format!("@g:{{{}|{}}}", pick(random, &TAGS), pick(random, &["re*", "*blue", "x"]))
+        }
+        12 | 13 => format!("@n:[{low} {high}]"),
+        14 => format!("@n{}{}", pick(random, &["<", ">=", "==", "!="]), random.i32(-5..6)),
+        15 => format!("@p:[0 {} {} km]", random.i32(-2..3), random.u32(1..400)),
+        16 => "ismissing(@g)".to_owned(),
+        _ => format!("@{}:[VECTOR_RANGE {} $x]", pick(random, &["v", "w"]), random.f32()),
+    }
+}
+
+fn request(schema: &Arc<Schema>, query: &str, vector: &[u8], options: &str) -> Request {
+    let (command, options) = options.split_once(' ').unwrap();
+    let start = [query.as_bytes(), b"PARAMS", b"2", b"x", vector];
+    let words = OwnedRequest::of(start.into_iter().chain(options.split(' ').map(str::as_bytes)));
+    let parse = if command == "SEARCH" { Request::search } else { Request::aggregate };
+    parse(schema, words.args(), DEFAULTS, &Keys::default())
+        .unwrap_or_else(|error| panic!("{query}: {error}"))
+}
+
+/// The keys that the model finds, sorted.
+fn expected(request: &Request, keys: &Keys) -> Vec<Vec<u8>> {
+    let (schema, mut found) = (&*request.schema, Vec::new());
+    for (key, content) in &keys.0 {
+        let Ok(Some(document)) = &Document::of(schema, key, &Opened::new(content.clone(), keys))
+        else {
+            continue;
+        };
+        let model = Model { schema, document };
+        let distance =
+            request.query.nearest.as_ref().map_or(Some(0.0), |it| model.distance(&it.to));
+        found.extend(distance.filter(|_| model.matches(&request.query.filter)).map(|it| (it, key)));
+    }
+    found.sort_by(|one, other| one.0.total_cmp(&other.0));
+    found.truncate(request.query.nearest.as_ref().map_or(usize::MAX, |nearest| nearest.count));
+    let mut keys: Vec<_> = found.into_iter().map(|(_, key)| key.clone()).collect();
+    keys.sort();
+    keys
+}
+
+/// As a cluster of three nodes answers.
+fn in_parts(index: &Index, request: &Request, keys: &Keys) -> Found {
+    let parts = (0..3).map(|part| {
+        let found = index.search(request, Part::Slots(&|slot| slot % 3 == part), keys).unwrap();
+        let mut bytes = Vec::new();
+        found.encode(&mut Reply::new(&mut bytes, Protocol::Two));
+        Found::decode(ReplyDecoder::default().read(&mut &bytes[..]).unwrap()).unwrap()
+    });
+    request.merge(parts.collect(), keys).unwrap()
+}
+
+/// `plain` has the same documents, all in its buffer.
+fn check(random: &mut Rng, [index, plain]: &[Index; 2], keys: &Keys) -> usize {
+    let (mut text, vector) = (query(random, 3), bytes(vector(random)));
+    if random.u8(..3) == 0 {
+        text = format!("({text})=>[KNN {} @{} $x]", random.u8(..8), pick(random, &["v", "w"]));
+    }
+    let all = request(index.schema(), &text, &vector, "SEARCH LIMIT 0 1000");
+    let Found { total, rows } = index.search(&all, Part::Whole, keys).unwrap();
+    let mut found: Vec<_> = rows.iter().map(|row| row.key.clone()).collect();
+    found.sort();
+    assert_eq!((total as usize, &found), (found.len(), &expected(&all, keys)), "{text}");
+    assert_eq!(plain.search(&all, Part::Whole, keys).unwrap().rows, rows, "{text}");
+    assert_eq!(
+        index.tags(b"g", Part::Whole, keys).unwrap(),
+        plain.tags(b"g", Part::Whole, keys).unwrap()
+    );
+    let page = request(index.schema(), &text, &vector, "SEARCH LIMIT 1 2");
+    let page = index.search(&page, Part::Whole, keys).unwrap().rows;
+    assert_eq!(page, rows[rows.len().min(1)..rows.len().min(3)], "{text}");
+    for options in [
+        "SEARCH WITHSCORES LIMIT 2 3",
+        "SEARCH SORTBY n DESC RETURN 1 t",
+        "SEARCH SORTBY u LIMIT 0 0",
+        "SEARCH SORTBY t",
+        "AGGREGATE GROUPBY 1 @g REDUCE COUNT 0 REDUCE MAX 1 @n SORTBY 1 @g",
+        "AGGREGATE GROUPBY 1 @n REDUCE COUNT 0 REDUCE MAX 1 @n REDUCE COUNT_DISTINCT 1 @n",
+        "AGGREGATE LOAD 1 u GROUPBY 1 @u REDUCE COUNT 0",
+        "AGGREGATE LOAD 1 g GROUPBY 1 @g REDUCE COUNT 0",
+        "AGGREGATE LOAD 1 __key APPLY @n*2 AS m LIMIT 1 4",
+    ] {
+        let request = request(index.schema(), &text, &vector, options);
+        let whole = index.search(&request, Part::Whole, keys).unwrap();
+        assert_eq!(in_parts(index, &request, keys), whole, "{text} {options}");
+    }
+    found.len()
+}
+
+/// The index after a restart.
+fn restarted(index: &Index, folder: &Arc<Folder>, stored: &BTreeMap<Vec<u8>, Stored>) -> Index {
+    let (saved, unsaved) = index.save().unwrap().unwrap();
+    let empty = Index::new(Arc::clone(index.schema()), &index.save_graphs());
+    let mut index = empty.resume(saved, folder).unwrap();
+    while index.load_vectors().unwrap() {}
+    unsaved
+        .iter()
+        .for_each(|key| _ = index.set(key, stored.get(key).cloned(), &Keys::default()).unwrap());
+    index.end_loading();
+    index
+}
+
+#[test]
+fn the_index_answers_as_the_model_does() {
+    for (seed, source) in (0..6).zip([Source::Hash, Source::Json].into_iter().cycle()) {
+        let (random, mut keys, mut stored) =
+            (&mut Rng::with_seed(seed), Keys::default(), BTreeMap::new());
+        let folder = Folder::new(Arc::new(MemoryDisk::new()), "/search".into());
+        let to = Destination::Folder(&folder);
+        let mut indexes = [(); 2].map(|()| Index::new(schema(source), &SavedGraphs::new()));
+        indexes.iter_mut().for_each(Index::end_loading);
+        let (mut plan, mut hits, mut merges) = (None, 0, 0);
+        for order in 0..600 {
+            let slot = random.u16(..if seed < 4 { 40 } else { 150 });
+            let key = format!("{}:{slot}", "key".repeat(usize::from(slot % 2) * 100)).into_bytes();
+            keys.0.remove(&key);
+            stored.remove(&key);
+            if random.u8(..4) > 0 {
+                let (content, deadline) =
+                    (content(random, source), Some(order + random.u64(1..400)));
+                keys.0.insert(key.clone(), content.clone());
+                stored
+                    .insert(key.clone(), Stored { content: Some(content), order, deadline, slot });
+            }
+            let mut expired = indexes[0].expired(order, usize::MAX).unwrap();
+            expired.retain(|it| *it != key);
+            expired.sort();
+            let wanted = stored.extract_if(.., |_, it| it.deadline <= Some(order));
+            assert_eq!(expired, Vec::from_iter(wanted.map(|(key, _)| key)));
+            keys.0.retain(|key, _| stored.contains_key(key));
+            for index in &mut indexes {
+                for key in expired.iter().chain([&key]) {
+                    index.set(key, stored.get(key).cloned(), &keys).unwrap();
+                }
+                index.work();
+            }
+            let index = &mut indexes[0];
+            match (random.u8(..40), &plan) {
+                (0..3, _) => index.flush(to).unwrap(),
+                (3, _) => *index = restarted(index, &folder, &stored),
+                (4..8, None) => plan = index.plan_merge(Effort::Idle, to, usize::MAX),
+                (4..8, Some(it)) => {
+                    index.finish_merge(it, it.write(to, &|| false).unwrap());
+                    (plan, merges) = (None, merges + 1);
+                }
+                _ => {}
+            }
+            hits += if order % 4 == 0 { check(random, &indexes, &keys) } else { 0 };
+        }
+        assert!(
+            hits > 500 && merges > 10,
+            "too little to show anything: {hits} hits, {merges} merges"
+        );
+        let [mut index, _] = indexes;
+        keys.0.keys().for_each(|key| _ = index.set(key, None, &keys).unwrap());
+        while let Some(plan) = index.plan_merge(Effort::Busy, to, usize::MAX) {
+            index.finish_merge(&plan, plan.write(to, &|| false).unwrap());
+        }
+        assert_eq!((crate::info::terms(&index), index.summary().records), (0, 0));
+        assert_eq!(index.counts(Part::Whole).unwrap(), Counts::default());
+    }
+}
+
+#[test]
+fn mutilated_queries_and_expressions_cause_no_panic() {
+    let (random, mut keys) = (&mut Rng::with_seed(1), Keys::default());
+    let mut index = Index::new(schema(Source::Hash), &SavedGraphs::new());
+    for slot in 0..5 {
+        let content = content(random, Source::Hash);
+        keys.0.insert(vec![slot as u8], content.clone());
+        index
+            .set(
+                &[slot as u8],
+                Some(Stored { content: Some(content), order: 0, deadline: None, slot }),
+                &keys,
+            )
+            .unwrap();
+    }
+    index.end_loading();
+    for round in 0..20_000 {
+        let expression = "format('%s', substr(@t, -1, 2e0)) != null && !(@n ^ -2 % 3 <= year(1e9))";
+        let mut text =
+            if round % 4 == 0 { expression.into() } else { query(random, 2).into_bytes() };
+        for _ in 0..random.u8(1..4) {
+            let at = random.usize(..=text.len());
+            let sign = *random.choice(b"()[]{}|-~*%@$:\"'\\=>,. w1\xc3").unwrap();
+            text.splice(at..text.len().min(at + random.usize(..3)), random.bool().then_some(sign));
+        }
+        let (query, applied) =
+            if round % 4 == 0 { (&b"*"[..], &*text) } else { (&*text, &b"1"[..]) };
+        let words = OwnedRequest::of([query, b"PARAMS", b"2", b"x", &[1; 12], b"APPLY", applied]);
+        let defaults = Defaults { dialect: random.u32(1..3), ..DEFAULTS };
+        if let Ok(request) = Request::aggregate(index.schema(), words.args(), defaults, &keys) {
+            let _ = index.search(&request, Part::Whole, &keys);
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Work whose amount a client chooses is counted, in steps between which a timeout can end it.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use aryavarth_query::*;
+use aryavarth_resp::OwnedRequest;
+
+use crate::{Index, SavedGraphs};
+
+const LONG: usize = 64 << 10;
+
+/// Each key has the same content.
+struct Counter {
+    content: Content,
+    /// Units of work in all, and of the longest step.
+    spent: Cell<(usize, usize)>,
+}
+
+impl Memory for Counter {
+    fn reserve(&self, _: usize) -> Result<()> {
+        Ok(())
+    }
+
+    fn spend(&self, units: usize) -> Result<()> {
+        let (all, longest) = self.spent.get();
+        self.spent.set((all + units, longest.max(units)));
+        Ok(())
+    }
+}
+
+impl Host for Counter {
+    fn read(&self, _: &[u8], _: Wanted<'_>) -> Result<Option<Content>> {
+        Ok(Some(self.content.clone()))
+    }
+
+    fn check(&self) -> Result<()> {
+        Ok(())
+    }
+}
+
+fn words(text: &str) -> OwnedRequest {
+    OwnedRequest::of(text.split_whitespace().map(str::as_bytes))
+}
+
+fn repeated(count: usize, part: &str) -> String {
+    (0..count).map(|number| part.replace('#', &number.to_string())).collect()
+}
+
+/// The work of a request in an index of so many equal keys: in all, and of its longest step.
+fn work(schema: &str, (content, keys): (&Content, u16), line: &str) -> (usize, usize) {
+    let host = Counter { content: content.clone(), spent: Cell::default() };
+    let schema = Arc::new(Schema::parse(words(schema).args()).unwrap());
+    let mut index = Index::new(Arc::clone(&schema), &SavedGraphs::new());
+    for slot in 0..keys {
+        let stored = Stored { content: Some(content.clone()), order: 0, deadline: None, slot };
+        index.set(&slot.to_be_bytes(), Some(stored), &host).unwrap();
+    }
+    host.spent.take();
+    let (command, line) = line.split_once(' ').unwrap();
+    let parse = if command == "SEARCH" { Request::search } else { Request::aggregate };
+    let defaults = Defaults::UNLIMITED;
+    let request = parse(&schema, words(line).args(), defaults, &host).unwrap();
+    index.search(&request, Part::Whole, &host).unwrap();
+    host.spent.get()
+}
+
+#[test]
+fn each_use_of_a_long_value_is_a_step_of_its_own() {
+    let content = Content::Hash(vec![(b"t".to_vec(), vec![b'0'; LONG])]);
+    let nested = format!("{}@t{}", "lower(".repeat(20), ")".repeat(20));
+    for (keys, uses, line) in [
+        (1, 100, format!("AGGREGATE * APPLY @t{} AS a", "+@t".repeat(99))),
+        (1, 100, format!("AGGREGATE * FILTER 1{}", "&&strlen(@t)".repeat(100))),
+        (1, 100, format!("AGGREGATE * {}", repeated(5, &format!("APPLY {nested} AS a# ")))),
+        (1, 100, format!("AGGREGATE * GROUPBY 0 {}", repeated(100, "REDUCE SUM 1 @t AS r# "))),
+        (1, 100, format!("AGGREGATE * GROUPBY 100 {}", "@t ".repeat(100))),
+        (1, 100, format!("AGGREGATE * LOAD 300 {}", repeated(100, "t AS a# "))),
+        (100, 500, "AGGREGATE * SORTBY 1 @t".to_owned()),
+        (100, 100, "SEARCH * SORTBY t NOCONTENT".to_owned()),
+    ] {
+        let (all, longest) = work("SCHEMA t TAG SORTABLE NOINDEX", (&content, keys), &line);
+        assert!(all >= uses * LONG / 256 && longest < all / 2, "{line:.60}: {longest} of {all}");
+    }
+}
+
+#[test]
+fn lookups_and_paths_count_although_they_find_nothing() {
+    let fields = (0..20_000).map(|it: u32| (it.to_string().into_bytes(), Vec::new()));
+    let (hash, of_hash) = (Content::Hash(fields.collect()), "SCHEMA t TAG");
+    let json = Content::Json(format!("[{}{:?}]", "0,".repeat(2000), "x".repeat(200_000)).into());
+    for (schema, content, line) in [
+        (of_hash, &hash, format!("AGGREGATE * LOAD * GROUPBY 200 {}", repeated(200, "@m# "))),
+        (of_hash, &hash, format!("SEARCH * RETURN 200 {}", repeated(200, "m# "))),
+        (of_hash, &hash, format!("SEARCH * NOCONTENT INKEYS 50000 {}", "k ".repeat(50_000))),
+        (
+            "ON JSON SCHEMA $.t AS t TAG",
+            &json,
+            format!("SEARCH * RETURN 200 {}", repeated(200, "$..m# ")),
+        ),
+    ] {
+        let (all, longest) = work(schema, (content, 1), &line);
+        assert!(all > 30_000 && longest < all / 10, "{line:.60}: {longest} of {all}");
+    }
+}
+
+#[test]
+fn a_sort_in_steps_is_stable() {
+    let host = Counter { content: Content::Json(Vec::new()), spent: Cell::default() };
+    let mut items = Vec::from_iter((0..1000).map(|place| (place * 7919 % 13, place)));
+    budget::sort(&mut items, 1000, &host, &|one, other| one.0.cmp(&other.0)).unwrap();
+    assert!(items.is_sorted());
+}

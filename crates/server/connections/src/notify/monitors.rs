@@ -1,0 +1,158 @@
+//! `MONITOR`: shows the commands of all clients.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use aryavarth_base::clock;
+use aryavarth_resp::Args;
+use parking_lot::RwLock;
+
+use crate::clients::message::Content;
+use crate::clients::{Client, ClientId, Delivery, Origin, Publication};
+use crate::stats::redacted;
+
+/// Length of a line at which the rest of the command is left out, in bytes. Each further byte takes up
+/// to four.
+const MAX_LINE: usize = 1 << 20;
+
+/// Who runs a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Caller {
+    Client,
+    /// A script of the client.
+    Script,
+}
+
+/// The clients that see all commands, by worker.
+#[derive(Default)]
+pub struct Monitors {
+    are_any: AtomicBool,
+    by_worker: RwLock<BTreeMap<usize, Arc<[ClientId]>>>,
+}
+
+impl Monitors {
+    #[inline]
+    pub fn are_any(&self) -> bool {
+        self.are_any.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn add(&self, client: &Client) {
+        self.change(client.worker, |clients| clients.push(client.id));
+    }
+
+    pub(super) fn remove(&self, client: &Client) {
+        self.change(client.worker, |clients| clients.retain(|other| *other != client.id));
+    }
+
+    fn change(&self, worker: usize, change: impl FnOnce(&mut Vec<ClientId>)) {
+        let mut by_worker = self.by_worker.write();
+        let known = by_worker.remove(&worker);
+        let mut clients = known.map_or_else(Vec::new, |known| known.to_vec());
+        change(&mut clients);
+        if !clients.is_empty() {
+            by_worker.insert(worker, clients.into());
+        }
+        self.are_any.store(!by_worker.is_empty(), Ordering::Relaxed);
+    }
+
+    /// Addresses a command of `client` to all monitors. `command` is its original name.
+    pub fn show(
+        &self,
+        client: &Client,
+        caller: Caller,
+        command: &'static str,
+        args: Args<'_>,
+    ) -> Publication {
+        let line: Arc<[u8]> = line(client, caller, command, args).into_bytes().into();
+        let mut publication = Publication::default();
+        for (worker, clients) in &*self.by_worker.read() {
+            let (to, content) = (Arc::clone(clients), Content::Line(Arc::clone(&line)));
+            publication.add(*worker, Delivery { to, content });
+        }
+        publication
+    }
+}
+
+/// A command as Redis shows it: `1339518083.107412 [0 127.0.0.1:60866] "keys" "*"`. The end of a very
+/// long one is left out.
+fn line(client: &Client, caller: Caller, command: &'static str, args: Args<'_>) -> String {
+    let now = clock::wall();
+    let address = match &client.origin {
+        _ if caller == Caller::Script => "lua".to_owned(),
+        Origin::File(path) => format!("unix:{}", path.display()),
+        other => other.peer(),
+    };
+    let (seconds, micros) = (now.as_secs(), now.subsec_micros());
+    let database = client.database.load(Ordering::Relaxed);
+    let mut line = format!("{seconds}.{micros:06} [{database} {address}]");
+    for (number, word) in args.iter().enumerate() {
+        let word = redacted(command, args, number).unwrap_or(word);
+        let shown = word.len().min(MAX_LINE.saturating_sub(line.len()));
+        line.push_str(" \"");
+        quote(&word[..shown], &mut line);
+        line.push('"');
+        if shown < word.len() {
+            let (bytes, words) = (word.len() - shown, args.len() - number - 1);
+            let _ = write!(line, " ({bytes} more bytes, {words} more arguments)");
+            break;
+        }
+    }
+    line.push_str("\r\n");
+    line
+}
+
+fn quote(word: &[u8], line: &mut String) {
+    for byte in word {
+        match byte {
+            b'\\' | b'"' => line.extend(['\\', char::from(*byte)]),
+            b'\n' => line.push_str("\\n"),
+            b'\r' => line.push_str("\\r"),
+            b'\t' => line.push_str("\\t"),
+            0x07 => line.push_str("\\a"),
+            0x08 => line.push_str("\\b"),
+            0x20..=0x7e => line.push(char::from(*byte)),
+            _ => write!(line, "\\x{byte:02x}").expect("a string takes everything"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth_resp::OwnedRequest;
+
+    use super::*;
+    use crate::clients::Clients;
+
+    #[test]
+    fn commands_are_shown_as_redis_does() {
+        let client = Clients::default().add(Origin::File("/s".into()), 0, 0);
+        let shown = |command, words: &[&[u8]]| {
+            let request = OwnedRequest::of(words.iter().copied());
+            let line = line(&client, Caller::Client, command, request.args());
+            line.split_once(' ').unwrap().1.to_owned()
+        };
+        assert_eq!(
+            shown("set", &[b"SET", b"a", b"\"\x01\n\xff"]),
+            "[0 unix:/s] \"SET\" \"a\" \"\\\"\\x01\\n\\xff\"\r\n"
+        );
+        assert_eq!(shown("auth", &[b"AUTH", b"pw"]), "[0 unix:/s] \"AUTH\" \"(redacted)\"\r\n");
+    }
+
+    #[test]
+    fn each_worker_gets_a_command_once() {
+        let (monitors, clients) = (Monitors::default(), Clients::default());
+        let add = |worker| clients.add(Origin::File("x".into()), 0, worker);
+        let all = [add(0), add(1), add(0)];
+        assert!(!monitors.are_any());
+        all.iter().for_each(|client| monitors.add(client));
+        let request = OwnedRequest::of([&b"PING"[..]]);
+        assert_eq!(
+            monitors.show(&all[0], Caller::Client, "ping", request.args()).deliveries.len(),
+            2
+        );
+        all.iter().for_each(|client| monitors.remove(client));
+        assert!(!monitors.are_any());
+    }
+}

@@ -1,0 +1,315 @@
+//! The subscribers of all channels and patterns.
+//!
+//! ```text
+//!  "news" ─▶ worker 0: clients 3 8 ─ list, shared by messages until a client joins or leaves
+//!            worker 2: client 5
+//! ```
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use aryavarth_types::glob::{Pattern, SHORT_STEPS};
+use parking_lot::RwLock;
+
+use super::prefixes::Prefixes;
+use crate::clients::message::{Content, words};
+use crate::clients::{Client, ClientId, Delivery, Kind, Publication};
+
+#[derive(Default)]
+pub struct Registry {
+    tables: [RwLock<HashMap<Arc<[u8]>, Subscribers>>; Kind::COUNT],
+    /// The patterns. Locked after their table.
+    prefixes: RwLock<Prefixes>,
+    /// The number of the newest subscription.
+    newest: AtomicU64,
+}
+
+/// The subscribers of a channel or a pattern. Never empty.
+struct Subscribers {
+    /// `None` for a channel.
+    pattern: Option<Arc<Pattern>>,
+    by_worker: Vec<WorkerSubscribers>,
+}
+
+/// Those of one worker.
+struct WorkerSubscribers {
+    worker: usize,
+    /// Each with the number of its subscription.
+    clients: BTreeMap<ClientId, u64>,
+    /// The highest of these numbers so far.
+    newest: u64,
+    /// The same clients, for messages.
+    list: OnceLock<Arc<[ClientId]>>,
+}
+
+impl WorkerSubscribers {
+    /// The clients whose subscriptions have numbers up to `newest`.
+    fn list(&self, newest: u64) -> Arc<[ClientId]> {
+        let list = || self.clients.iter().filter(|it| *it.1 <= newest).map(|it| *it.0).collect();
+        if self.newest <= newest { Arc::clone(self.list.get_or_init(list)) } else { list() }
+    }
+}
+
+/// The subscriptions that a message is for.
+#[derive(Clone, Copy, Debug)]
+pub struct Audience {
+    /// `None` for all workers.
+    pub worker: Option<usize>,
+    /// The number of the newest subscription.
+    pub newest: u64,
+}
+
+impl Audience {
+    pub const ALL: Audience = Audience { worker: None, newest: u64::MAX };
+}
+
+/// The search for the patterns that match one channel. Clients choose the patterns and the channel,
+/// so it runs in steps.
+#[derive(Debug, Default)]
+pub struct Matching {
+    matched: Vec<Arc<Pattern>>,
+    /// The pattern that ended the last step.
+    last: Option<Arc<Pattern>>,
+    /// The [steps](Pattern::steps) so far.
+    steps: usize,
+}
+
+impl Matching {
+    pub fn steps(&self) -> usize {
+        self.steps
+    }
+}
+
+impl Registry {
+    /// The number of the newest subscription.
+    pub fn newest(&self) -> u64 {
+        self.newest.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn add(&self, kind: Kind, name: &Arc<[u8]>, client: &Client) {
+        let mut table = self.tables[kind.index()].write();
+        let subscribers = table.entry(Arc::clone(name)).or_insert_with(|| {
+            let is_pattern = kind == Kind::Pattern;
+            if is_pattern {
+                self.prefixes.write().add(name);
+            }
+            let pattern = is_pattern.then(|| Arc::new(Pattern::new(name)));
+            Subscribers { pattern, by_worker: Vec::new() }
+        });
+        let newest = self.newest.fetch_add(1, Ordering::Relaxed) + 1;
+        let by_worker = &mut subscribers.by_worker;
+        match by_worker.iter_mut().find(|known| known.worker == client.worker) {
+            Some(known) => {
+                known.clients.insert(client.id, newest);
+                known.newest = newest;
+                known.list = OnceLock::new();
+            }
+            None => by_worker.push(WorkerSubscribers {
+                worker: client.worker,
+                clients: BTreeMap::from([(client.id, newest)]),
+                newest,
+                list: OnceLock::new(),
+            }),
+        }
+    }
+
+    pub(super) fn remove(&self, kind: Kind, name: &[u8], client: &Client) {
+        let mut table = self.tables[kind.index()].write();
+        let Some(subscribers) = table.get_mut(name) else { return };
+        let by_worker = &mut subscribers.by_worker;
+        if let Some(known) = by_worker.iter_mut().find(|known| known.worker == client.worker) {
+            known.clients.remove(&client.id);
+            known.list = OnceLock::new();
+        }
+        by_worker.retain(|known| !known.clients.is_empty());
+        if by_worker.is_empty() {
+            table.remove(name);
+            if kind == Kind::Pattern {
+                self.prefixes.write().remove(name);
+            }
+        }
+    }
+
+    /// Number of channels or patterns with subscribers.
+    pub fn len(&self, kind: Kind) -> usize {
+        self.tables[kind.index()].read().len()
+    }
+
+    /// Number of clients that subscribe to a channel, not counting patterns.
+    pub fn subscribers(&self, kind: Kind, name: &[u8]) -> usize {
+        let table = self.tables[kind.index()].read();
+        let by_worker = table.get(name).into_iter().flat_map(|found| &found.by_worker);
+        by_worker.map(|known| known.clients.len()).sum()
+    }
+
+    /// The channels with subscribers, in no order.
+    pub fn names(&self, kind: Kind) -> Vec<Arc<[u8]>> {
+        self.tables[kind.index()].read().keys().cloned().collect()
+    }
+
+    /// The patterns that match a channel. `None` if the search is too long for a worker.
+    pub fn match_at_once(&self, channel: &[u8]) -> Option<Matching> {
+        let mut matching = Matching::default();
+        self.match_briefly(channel, &mut matching).is_none().then_some(matching)
+    }
+
+    /// Continues a search for about a millisecond, and for one further pattern. Breaks at its end.
+    pub fn match_further(&self, channel: &[u8], matching: &mut Matching) -> ControlFlow<()> {
+        let Some(next) = self.match_briefly(channel, matching) else {
+            return ControlFlow::Break(());
+        };
+        // It may take long, so no table is locked.
+        if next.matches(channel) {
+            matching.matched.push(Arc::clone(&next));
+        }
+        matching.last = Some(next);
+        ControlFlow::Continue(())
+    }
+
+    /// Compares patterns for at most a millisecond. Returns the first one that it has left out.
+    fn match_briefly(&self, channel: &[u8], matching: &mut Matching) -> Option<Arc<Pattern>> {
+        let Matching { matched, last, steps } = matching;
+        let most = *steps + SHORT_STEPS;
+        let (table, prefixes) = (self.tables[Kind::Pattern.index()].read(), self.prefixes.read());
+        let names = prefixes.candidates(channel, last.as_deref().map(Pattern::text));
+        for pattern in names.filter_map(|name| table.get(name)?.pattern.as_ref()) {
+            *steps += pattern.steps(channel.len());
+            if *steps > most {
+                return Some(Arc::clone(pattern));
+            }
+            if pattern.matches(channel) {
+                matched.push(Arc::clone(pattern));
+            }
+        }
+        None
+    }
+
+    /// Addresses a channel and a payload to the subscribers of the channel, and of the patterns that
+    /// match it. They share its bytes.
+    pub fn address(&self, kind: Kind, words: (&[u8], &[u8]), matching: &Matching) -> Publication {
+        let mut publication = Publication::default();
+        self.add_message(&mut publication, Audience::ALL, kind, words, matching);
+        publication
+    }
+
+    /// As [`address`](Registry::address), in one publication with other messages.
+    pub fn add_message(
+        &self,
+        publication: &mut Publication,
+        audience: Audience,
+        kind: Kind,
+        (channel, payload): (&[u8], &[u8]),
+        matching: &Matching,
+    ) {
+        let mut message = Addressed { audience, channel, payload, rest: None, publication };
+        let patterns = matching.matched.iter().map(|pattern| (Kind::Pattern, pattern.text()));
+        for (kind, name) in [(kind, channel)].into_iter().chain(patterns) {
+            if let Some((name, subscribers)) = self.tables[kind.index()].read().get_key_value(name)
+            {
+                message.add(kind, name, subscribers);
+            }
+        }
+    }
+}
+
+/// A message with its recipients so far.
+struct Addressed<'m> {
+    audience: Audience,
+    channel: &'m [u8],
+    payload: &'m [u8],
+    /// Both of them encoded, once there is a recipient.
+    rest: Option<Arc<[u8]>>,
+    publication: &'m mut Publication,
+}
+
+impl Addressed<'_> {
+    fn add(&mut self, kind: Kind, name: &Arc<[u8]>, subscribers: &Subscribers) {
+        let Audience { worker, newest } = self.audience;
+        for known in
+            subscribers.by_worker.iter().filter(|known| worker.is_none_or(|it| it == known.worker))
+        {
+            let charged = self.rest.is_none();
+            let rest = self.rest.get_or_insert_with(|| words(&[self.channel, self.payload]));
+            let (name, rest) = (Arc::clone(name), Arc::clone(rest));
+            let content = Content::Message { kind, name, rest, charged };
+            let to = known.list(newest);
+            self.publication.add(known.worker, Delivery { to, content });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clients::{Clients, Origin};
+
+    fn clients(workers: &[usize]) -> Vec<Arc<Client>> {
+        let clients = Clients::default();
+        workers.iter().map(|worker| clients.add(Origin::File("x".into()), 0, *worker)).collect()
+    }
+
+    /// Who gets a message: each worker with its clients, in the order of delivery.
+    fn recipients(registry: &Registry, kind: Kind, channel: &str) -> Vec<(usize, Vec<u64>)> {
+        let matching = match kind {
+            Kind::Channel => registry.match_at_once(channel.as_bytes()).unwrap(),
+            _ => Matching::default(),
+        };
+        let publication = registry.address(kind, (channel.as_bytes(), b"x"), &matching);
+        let mut found = Vec::new();
+        for (worker, deliveries) in &publication.deliveries {
+            for delivery in deliveries {
+                found.push((*worker, delivery.to.iter().map(|client| client.0).collect()));
+            }
+        }
+        let count: usize = found.iter().map(|(_, clients): &(usize, Vec<u64>)| clients.len()).sum();
+        assert_eq!(publication.receivers, count);
+        found
+    }
+
+    #[test]
+    fn a_message_goes_to_the_subscribers_of_each_worker() {
+        let (registry, clients) = (Registry::default(), clients(&[0, 1, 0]));
+        let name: Arc<[u8]> = b"news"[..].into();
+        clients.iter().for_each(|client| registry.add(Kind::Channel, &name, client));
+        assert_eq!(recipients(&registry, Kind::Channel, "news"), [(0, vec![1, 3]), (1, vec![2])]);
+        assert!(recipients(&registry, Kind::Channel, "other").is_empty());
+        assert!(recipients(&registry, Kind::Shard, "news").is_empty());
+        registry.remove(Kind::Channel, &name, &clients[0]);
+        assert_eq!(recipients(&registry, Kind::Channel, "news"), [(0, vec![3]), (1, vec![2])]);
+        assert_eq!(registry.subscribers(Kind::Channel, &name), 2);
+        registry.remove(Kind::Channel, &name, &clients[1]);
+        registry.remove(Kind::Channel, &name, &clients[2]);
+        assert_eq!(registry.len(Kind::Channel), 0, "a channel without subscribers is forgotten");
+    }
+
+    #[test]
+    fn patterns_match_channels_and_no_shard_channels() {
+        let (registry, clients) = (Registry::default(), clients(&[0]));
+        registry.add(Kind::Pattern, &b"n*"[..].into(), &clients[0]);
+        registry.add(Kind::Channel, &b"news"[..].into(), &clients[0]);
+        assert_eq!(recipients(&registry, Kind::Channel, "news"), [(0, vec![1]), (0, vec![1])]);
+        assert_eq!(recipients(&registry, Kind::Channel, "now"), [(0, vec![1])]);
+        assert!(recipients(&registry, Kind::Shard, "now").is_empty());
+        assert_eq!(registry.names(Kind::Channel).len(), 1);
+    }
+
+    #[test]
+    fn costly_comparisons_take_several_steps_and_miss_no_pattern() {
+        let (registry, clients) = (Registry::default(), clients(&[0]));
+        for number in 0..10 {
+            for pattern in [format!("*a?{number}*"), format!("a*a?{number}*")] {
+                registry.add(Kind::Pattern, &pattern.as_bytes().into(), &clients[0]);
+            }
+        }
+        let channel = ("a".repeat(60_000) + "1aa7").into_bytes();
+        assert!(registry.match_at_once(&channel).is_none());
+        let (mut matching, mut steps) = (Matching::default(), 1);
+        while registry.match_further(&channel, &mut matching).is_continue() {
+            steps += 1;
+        }
+        assert!(steps >= 5, "{steps}");
+        assert_eq!(registry.address(Kind::Channel, (&channel, b"x"), &matching).receivers, 4);
+    }
+}

@@ -1,0 +1,50 @@
+//! A copy of what a command needs of its session, to run on another thread.
+
+use std::sync::Arc;
+
+use aryavarth_acl::Login;
+use aryavarth_keyspace::{ReadFrom, Sender};
+use aryavarth_topology::Database;
+
+use super::{ReplyMode, Session};
+use crate::clients::{Client, Receiver, TrackingMode};
+
+pub struct DetachedSession {
+    client: Arc<Client>,
+    login: Login,
+    sender: Sender,
+    database: Database,
+    reads: ReadFrom,
+    replies: ReplyMode,
+    tracking: Option<TrackingMode>,
+}
+
+impl DetachedSession {
+    pub fn new(session: &Session) -> DetachedSession {
+        DetachedSession {
+            client: Arc::clone(&session.client),
+            login: session.login.clone(),
+            sender: session.sender,
+            database: session.database,
+            reads: session.reads,
+            replies: session.replies,
+            tracking: session.tracking(),
+        }
+    }
+
+    pub fn sender(&self) -> Sender {
+        self.sender
+    }
+
+    /// Runs `work` in a temporary session. The connection keeps its own database.
+    pub fn run<R>(&self, work: impl FnOnce(&mut Session) -> R) -> R {
+        let mut session = Session::new(Arc::clone(&self.client), self.login.clone());
+        session.sender = self.sender;
+        (session.reads, session.replies) = (self.reads, self.replies);
+        session.receiver = self.tracking.map(Receiver::only_tracking);
+        session.select(self.database);
+        let result = work(&mut session);
+        session.select(self.database);
+        result
+    }
+}

@@ -1,0 +1,106 @@
+//! The state of a session that a follower sends to the leader with a new tunnel, as JSON.
+
+use aryavarth::Term;
+use aryavarth_acl::{AclStore, Login, PasswordDigest};
+use aryavarth_keyspace::ReadFrom;
+use aryavarth_resp::Protocol;
+use aryavarth_topology::Database;
+use serde_json::{Value, json};
+
+use super::{LoginState, Session};
+use crate::clients::{ClientId, Names, Origin};
+
+/// What a client has set up before its first command that needs the leader.
+pub struct Handover {
+    /// The id that `HELLO` may have shown.
+    pub id: ClientId,
+    pub origin: Origin,
+    pub database: Database,
+    protocol: Protocol,
+    names: Names,
+    /// The user, and the password with which the client has logged in. The leader checks it again.
+    login: Option<(Vec<u8>, PasswordDigest)>,
+    /// Whether the follower has accepted the client as `default` without a password.
+    is_anonymous: bool,
+    /// Whether the client has connected to the follower's `forward-port`, whose number may differ from the leader's.
+    is_at_forward_port: bool,
+}
+
+const LOGIN_REFUSED: &str = "WRONGPASS invalid username-password pair or user is disabled.";
+
+impl Handover {
+    pub fn encode(session: &Session) -> Vec<u8> {
+        let origin = match &session.client.origin {
+            Origin::Network { peer, local } => json!([peer.to_string(), local.to_string()]),
+            Origin::File(path) => json!(path.to_string_lossy()),
+            Origin::Node(_) | Origin::Server(_) => Value::Null,
+        };
+        let names = session.client.names();
+        let state = json!({
+            "id": session.client.id.0,
+            "origin": origin,
+            "database": session.database.0,
+            "protocol": session.protocol.number(),
+            "names": [names.name, names.library, names.library_version],
+            "user": session.login.last_seen().name(),
+            "password": session.login.password().map(ToString::to_string),
+            "anonymous": session.login_state == LoginState::Done && session.login.password().is_none(),
+            "forward_port": session.client.flags().is_at_forward_port(),
+        });
+        state.to_string().into_bytes()
+    }
+
+    /// `None` if the bytes are malformed.
+    pub fn decode(bytes: &[u8]) -> Option<Handover> {
+        let mut state: Value = serde_json::from_slice(bytes).ok()?;
+        let address = |value: &Value| value.as_str()?.parse().ok();
+        let origin = match state.get("origin")? {
+            Value::String(path) => Origin::File(path.into()),
+            ends => Origin::Network { peer: address(&ends[0])?, local: address(&ends[1])? },
+        };
+        let [name, library, library_version] =
+            serde_json::from_value(state["names"].take()).ok()?;
+        let user = serde_json::from_value(state["user"].take()).ok()?;
+        let password = state["password"].as_str();
+        let password = password.and_then(|digits| PasswordDigest::from_hex(digits.as_bytes()));
+        Some(Handover {
+            id: ClientId(state["id"].as_u64()?),
+            origin,
+            database: Database(state["database"].as_u64()?.try_into().ok()?),
+            protocol: if state["protocol"] == 3 { Protocol::Three } else { Protocol::Two },
+            names: Names { name, library, library_version, user: String::new() },
+            login: password.map(|password| (user, password)),
+            is_anonymous: state["anonymous"] == true,
+            is_at_forward_port: state["forward_port"] == true,
+        })
+    }
+
+    /// The login of the client on the leader; `None` if it begins like a new client.
+    ///
+    /// # Errors
+    /// If the client would gain rights: it has no valid login, and the leader demands none.
+    pub fn log_in(&self, acl: &AclStore) -> Result<Option<Login>, &'static str> {
+        let login =
+            self.login.as_ref().and_then(|(user, digest)| acl.log_in(user, digest.clone()).ok());
+        let gains_rights = !self.is_anonymous && acl.default_login().needs_no_authentication();
+        if login.is_none() && gains_rights { Err(LOGIN_REFUSED) } else { Ok(login) }
+    }
+
+    /// Sets up a new session on the leader of `term`.
+    pub fn apply(self, session: &mut Session, login: Option<Login>, term: Term) {
+        session.use_leader(term);
+        session.read_from(ReadFrom::Leader);
+        session.is_tunnelled = true;
+        if self.is_at_forward_port {
+            session.client.flags().note_forward_port();
+        }
+        session.select(self.database);
+        session.speak(self.protocol);
+        session.client.set_names(|names| {
+            *names = Names { user: std::mem::take(&mut names.user), ..self.names };
+        });
+        if let Some(login) = login {
+            session.log_in(login);
+        }
+    }
+}

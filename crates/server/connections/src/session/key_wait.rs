@@ -1,0 +1,87 @@
+//! The wait of a session for keys, as after `BLPOP`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use aryavarth_acl::Login;
+use aryavarth_keyspace::Sender;
+use aryavarth_resp::Protocol;
+use aryavarth_topology::Database;
+use aryavarth_write_path::{QueueId, Waiter};
+
+use super::Session;
+use super::waiting::NeededLeadership;
+use crate::clients::{Client, Receiver, TrackingMode};
+
+pub struct KeyWait {
+    /// The queue of the keys.
+    pub queue_id: QueueId,
+    pub waiter: Arc<Waiter>,
+    /// The leadership in which the command began to wait.
+    pub needed: NeededLeadership,
+    /// Bytes of memory that the command takes while it waits.
+    pub(super) memory: usize,
+}
+
+/// What a waiting command needs of its session, to run on the thread that writes its key.
+pub struct WaitingSession {
+    client: Arc<Client>,
+    login: Login,
+    protocol: Protocol,
+    database: Database,
+    tracking: Option<TrackingMode>,
+}
+
+impl WaitingSession {
+    pub fn new(session: &Session) -> WaitingSession {
+        WaitingSession {
+            client: Arc::clone(&session.client),
+            login: session.login.clone(),
+            protocol: session.protocol,
+            database: session.database,
+            tracking: session.tracking(),
+        }
+    }
+
+    pub fn of(waiter: &Waiter) -> &WaitingSession {
+        waiter.session.downcast_ref().expect("each waiter of a server has a session")
+    }
+
+    /// A session that runs the command for that of the client, which another worker has.
+    pub fn stand_in(&self) -> Session {
+        let mut session = Session::new(Arc::clone(&self.client), self.login.clone());
+        // The whole reply is needed.
+        session.sender = Sender::ForwardingNode;
+        (session.protocol, session.database) = (self.protocol, self.database);
+        session.receiver = self.tracking.map(Receiver::only_tracking);
+        session
+    }
+
+    pub fn client(&self) -> &Arc<Client> {
+        &self.client
+    }
+}
+
+impl Session {
+    /// Blocks the client until a key is written.
+    pub fn begin_key_wait(
+        &mut self,
+        queue_id: QueueId,
+        waiter: Arc<Waiter>,
+        needed: NeededLeadership,
+    ) {
+        self.client.wait_has_timeout.store(waiter.until.is_some(), Ordering::Relaxed);
+        self.client.blocked.begin();
+        let memory = waiter.memory();
+        self.key_wait = Some(KeyWait { queue_id, waiter, needed, memory });
+    }
+
+    pub fn key_wait(&self) -> Option<&KeyWait> {
+        self.key_wait.as_ref()
+    }
+
+    #[inline]
+    pub fn end_key_wait(&mut self) -> Option<KeyWait> {
+        self.key_wait.take()
+    }
+}

@@ -1,0 +1,86 @@
+//! The user of a session, and whether the client has logged in.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_acl::{AclStore, Attempt, Login, User};
+use aryavarth_base::clock;
+
+use super::{LoginState, Session, user_name};
+
+impl Session {
+    pub fn log_in(&mut self, login: Login) {
+        self.client.set_names(|names| names.user = user_name(&login));
+        self.login = login;
+        self.login_state = LoginState::Done;
+    }
+
+    /// Returns to the default user. The client must log in again if that user has a password.
+    pub(super) fn log_out(&mut self, default_login: Login) {
+        // A client that has yet to log in gets no more time for it.
+        if !self.needs_login() {
+            self.since = clock::monotonic();
+        }
+        let needs_password = !default_login.needs_no_authentication();
+        self.log_in(default_login);
+        if needs_password {
+            self.login_state = LoginState::Needed;
+        }
+    }
+
+    #[inline]
+    pub fn needs_login(&self) -> bool {
+        self.login_state == LoginState::Needed
+    }
+
+    /// Logs the client in if its user no longer needs a password. Returns whether it did.
+    pub fn log_in_without_password(&mut self, acl: &AclStore) -> bool {
+        let is_open = self
+            .refresh_user(acl)
+            .is_some_and(|user| user.is_enabled() && user.needs_no_password());
+        if is_open {
+            self.login_state = LoginState::Done;
+        }
+        is_open
+    }
+
+    /// The time until which a login waits, as earlier ones from the same address have failed.
+    pub fn delay_login(
+        &mut self,
+        acl: &AclStore,
+        user: &[u8],
+        password: &[u8],
+        now: Duration,
+    ) -> Option<Duration> {
+        let attempt = Attempt { address: self.client.origin.address(), user, password };
+        let is_right = || acl.authenticate(user, password).is_ok();
+        acl.failed_logins.wait(&attempt, now, &mut self.login_error, is_right)
+    }
+
+    #[inline]
+    pub fn login(&self) -> &Login {
+        &self.login
+    }
+
+    /// The user with the rules that it had at the last refresh.
+    #[inline]
+    pub fn user(&self) -> &Arc<User> {
+        self.login.last_seen()
+    }
+
+    /// The user with its current rules; `None` if it was deleted.
+    #[inline]
+    pub fn refresh_user(&mut self, acl: &AclStore) -> Option<&Arc<User>> {
+        self.login.user(acl)
+    }
+
+    /// Time since the client connected, or logged out by `RESET`.
+    pub fn age(&self, now: Duration) -> Duration {
+        now.saturating_sub(self.since)
+    }
+
+    /// Whether the client has ever logged out by `RESET`.
+    pub fn was_reset(&self) -> bool {
+        self.since != self.client.since
+    }
+}

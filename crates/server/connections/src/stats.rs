@@ -1,0 +1,422 @@
+//! Statistics of commands: recorded by each worker alone, added up on demand.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use aryavarth_acl::spec::CommandId;
+use aryavarth_keyspace::Lookups;
+use aryavarth_topology::Database;
+use aryavarth_write_path::metrics::Histogram;
+use parking_lot::Mutex;
+
+pub mod busy_keys;
+pub mod diagnostics;
+pub mod event_log;
+pub mod latency;
+mod rates;
+mod redact;
+mod waits;
+
+pub use rates::Rates;
+use rates::Sampler;
+pub use redact::redacted;
+pub use waits::{Awaited, Kind};
+
+use busy_keys::{BusyKey, KeyCounters};
+use latency::SlowCommand;
+
+/// Maximum number of distinct error codes. A server has fewer, so more of them are made up by
+/// clients.
+const MAX_CODES: usize = 128;
+/// Maximum length of an error code, in bytes. A script chooses any first word.
+const LONGEST_CODE: usize = 64;
+
+#[derive(Debug, Default)]
+pub struct CommandStats {
+    /// Durations in nanoseconds.
+    nanos: Histogram,
+    /// Runs that answered with an error.
+    failed: AtomicU64,
+    /// Requests that were not run.
+    rejected: AtomicU64,
+}
+
+impl CommandStats {
+    /// Records a run. Only its worker may call this.
+    #[inline]
+    pub fn ran(&self, took: Duration, outcome: Outcome) {
+        self.nanos.record_unshared(took.as_nanos() as u64);
+        if outcome == Outcome::Failed {
+            self.failed.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    pub fn reject(&self) {
+        self.rejected.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+#[derive(Debug)]
+pub struct WorkerStats {
+    commands: Vec<CommandStats>,
+    /// How long clients waited for replies to reads, in nanoseconds.
+    reads: Histogram,
+    /// The same for writes.
+    writes: Histogram,
+    unknown: AtomicU64,
+    errors: Mutex<BTreeMap<String, u64>>,
+    ran: AtomicU64,
+    lookups: Lookups,
+    received: AtomicU64,
+    sent: AtomicU64,
+    disk_waits: AtomicU64,
+    keys: Mutex<KeyCounters>,
+}
+
+/// Statistics of a command, to be recorded after its job.
+#[derive(Debug)]
+pub struct Unfinished {
+    pub command: CommandId,
+    /// When the command began, by the monotonic clock.
+    pub began: Duration,
+    /// The request, if a client waits for its reply.
+    pub awaited: Option<Awaited>,
+    /// The result so far.
+    pub outcome: Outcome,
+    /// The entry for `SLOWLOG`, if the command may appear there.
+    pub slow: Option<SlowCommand>,
+}
+
+/// Totals of all commands.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Commands that ran.
+    pub commands: u64,
+    /// Keys that reads found.
+    pub hits: u64,
+    /// Keys that reads did not find.
+    pub misses: u64,
+    /// Bytes that came from clients, and `replication_received`.
+    pub received: u64,
+    /// Bytes that were sent to clients, and `replication_sent`.
+    pub sent: u64,
+    /// Bytes that came from a source or from the leaders of shards.
+    pub replication_received: u64,
+    /// Bytes that were sent to replicas or to the followers of shards.
+    pub replication_sent: u64,
+    /// Requests that waited for records from the disk.
+    pub disk_waits: u64,
+}
+
+/// The share of `requests` that did not wait for the disk. `None` without requests.
+pub fn hit_ratio(requests: u64, disk_waits: u64) -> Option<f64> {
+    // A wait is counted when it begins, and a request when it is answered.
+    (requests > 0).then(|| requests.saturating_sub(disk_waits) as f64 / requests as f64)
+}
+
+/// Success or failure, for statistics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Succeeded,
+    Failed,
+}
+
+impl<T, E> From<&Result<T, E>> for Outcome {
+    fn from(result: &Result<T, E>) -> Outcome {
+        if result.is_ok() { Outcome::Succeeded } else { Outcome::Failed }
+    }
+}
+
+/// Adds to a counter. Only one thread may use this function on a counter.
+#[inline]
+fn add_unshared(number: &AtomicU64, more: u64) {
+    number.store(number.load(Ordering::Relaxed) + more, Ordering::Relaxed);
+}
+
+impl WorkerStats {
+    /// `commands` is how many commands there are.
+    fn new(commands: usize) -> WorkerStats {
+        WorkerStats {
+            commands: (0..commands).map(|_| CommandStats::default()).collect(),
+            reads: Histogram::default(),
+            writes: Histogram::default(),
+            unknown: AtomicU64::new(0),
+            errors: Mutex::default(),
+            ran: AtomicU64::new(0),
+            lookups: Lookups::default(),
+            received: AtomicU64::new(0),
+            sent: AtomicU64::new(0),
+            disk_waits: AtomicU64::new(0),
+            keys: Mutex::default(),
+        }
+    }
+
+    /// Records a run. Only its worker may call this and the other functions that record.
+    #[inline]
+    pub fn ran(&self, id: CommandId, took: Duration, outcome: Outcome) {
+        add_unshared(&self.ran, 1);
+        self.command(id).ran(took, outcome);
+    }
+
+    /// Records that a request waits for records from the disk.
+    pub fn waited_for_disk(&self) {
+        add_unshared(&self.disk_waits, 1);
+    }
+
+    /// Whether the keys of the current command are counted.
+    #[inline]
+    pub fn samples_command(&self) -> bool {
+        busy_keys::is_sampled(self.ran.load(Ordering::Relaxed))
+    }
+
+    pub fn used_keys<'k>(&self, database: Database, keys: impl Iterator<Item = &'k [u8]>) {
+        let mut counters = self.keys.lock();
+        keys.for_each(|key| counters.add(database, key));
+    }
+
+    /// Records how long the clients of `count` requests waited for their replies.
+    #[inline]
+    pub fn waited(&self, kind: Kind, wait: Duration, count: u32) {
+        if count > 0 {
+            self.waits(kind).record_many_unshared(wait.as_nanos() as u64, u64::from(count));
+        }
+    }
+
+    #[inline]
+    fn waits(&self, kind: Kind) -> &Histogram {
+        match kind {
+            Kind::Read => &self.reads,
+            Kind::Write => &self.writes,
+        }
+    }
+
+    #[inline]
+    pub fn received(&self, bytes: u64) {
+        add_unshared(&self.received, bytes);
+    }
+
+    #[inline]
+    pub fn sent(&self, bytes: u64) {
+        add_unshared(&self.sent, bytes);
+    }
+
+    fn counters(&self) -> [&AtomicU64; 7] {
+        let WorkerStats { unknown, ran, lookups, received, sent, disk_waits, .. } = self;
+        [unknown, ran, &lookups.hits, &lookups.misses, received, sent, disk_waits]
+    }
+
+    #[inline]
+    pub fn command(&self, id: CommandId) -> &CommandStats {
+        &self.commands[id.index()]
+    }
+
+    pub fn unknown(&self) {
+        self.unknown.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts an error by its code, the first word of its text. If that is no code, it counts as `ERR`.
+    pub fn error(&self, text: &str) {
+        // Some errors of searches begin with a name that the client has chosen.
+        let is_code = |word: &&str| !word.contains([':', '\r', '\n']);
+        let end = text.bytes().chain([b' ']).take(LONGEST_CODE + 1).position(|byte| byte == b' ');
+        let code = end.map(|end| &text[..end]).filter(is_code).unwrap_or("ERR");
+        let mut errors = self.errors.lock();
+        if let Some(count) = errors.get_mut(code) {
+            *count += 1;
+        } else if errors.len() < MAX_CODES {
+            errors.insert(code.to_owned(), 1);
+        }
+    }
+
+    /// Where reads count the keys that they find and miss.
+    #[inline]
+    pub fn lookups(&self) -> &Lookups {
+        &self.lookups
+    }
+}
+
+/// The counters of replication, which any thread may update.
+#[derive(Debug, Default)]
+pub struct ReplicationStats {
+    received: AtomicU64,
+    sent: AtomicU64,
+    failed_commands: AtomicU64,
+}
+
+impl ReplicationStats {
+    pub fn add_received(&self, bytes: u64) {
+        self.received.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub fn add_sent(&self, bytes: u64) {
+        self.sent.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Records that a command from a source or a file was answered with an error.
+    pub fn add_failed_command(&self) {
+        self.failed_commands.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn failed_commands(&self) -> u64 {
+        self.failed_commands.load(Ordering::Relaxed)
+    }
+
+    fn reset(&self) {
+        for counter in [&self.received, &self.sent, &self.failed_commands] {
+            counter.store(0, Ordering::Relaxed);
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct Stats {
+    workers: Vec<WorkerStats>,
+    replication: Arc<ReplicationStats>,
+    sampler: Mutex<Sampler>,
+    /// Number of expired keys at the last reset.
+    expired_before: AtomicU64,
+}
+
+/// The totals of one command.
+#[derive(Clone, Debug, Default)]
+pub struct CommandTotals {
+    pub calls: u64,
+    /// Total duration in nanoseconds.
+    pub nanos: u64,
+    /// Runs that answered with an error.
+    pub failed: u64,
+    /// Requests that were not run.
+    pub rejected: u64,
+    /// The buckets of the [`Histogram`] of durations in nanoseconds.
+    pub buckets: Vec<u64>,
+}
+
+impl Stats {
+    /// `commands` is how many commands there are.
+    pub fn new(workers: usize, commands: usize) -> Stats {
+        let workers = (0..=workers).map(|_| WorkerStats::new(commands)).collect();
+        Stats {
+            workers,
+            replication: Arc::default(),
+            sampler: Mutex::default(),
+            expired_before: AtomicU64::new(0),
+        }
+    }
+
+    /// The number under which scripts that run on threads of their own record their commands.
+    pub fn of_scripts(&self) -> usize {
+        self.workers.len() - 1
+    }
+
+    #[inline]
+    pub fn worker(&self, number: usize) -> &WorkerStats {
+        &self.workers[number]
+    }
+
+    pub fn replication(&self) -> &Arc<ReplicationStats> {
+        &self.replication
+    }
+
+    pub fn totals(&self, id: CommandId) -> CommandTotals {
+        let mut totals = CommandTotals {
+            buckets: vec![0; aryavarth_write_path::metrics::BUCKETS],
+            ..Default::default()
+        };
+        for worker in &self.workers {
+            let command = worker.command(id);
+            for (sum, count) in totals.buckets.iter_mut().zip(command.nanos.counts()) {
+                *sum += count;
+                totals.calls += count;
+            }
+            totals.nanos += command.nanos.sum();
+            totals.failed += command.failed.load(Ordering::Relaxed);
+            totals.rejected += command.rejected.load(Ordering::Relaxed);
+        }
+        totals
+    }
+
+    /// How long clients waited for replies after their requests were read, in nanoseconds.
+    pub fn waits(&self, kind: Kind) -> Histogram {
+        let sum = Histogram::default();
+        self.workers.iter().for_each(|worker| sum.add(worker.waits(kind)));
+        sum
+    }
+
+    /// Number of answered requests that read or write data.
+    pub fn data_requests(&self) -> u64 {
+        self.waits(Kind::Read).count() + self.waits(Kind::Write).count()
+    }
+
+    /// The sampled keys since the last call. Each worker may have the same key.
+    pub fn take_keys(&self) -> impl Iterator<Item = BusyKey> {
+        self.workers.iter().flat_map(|worker| std::mem::take(&mut *worker.keys.lock()).into_keys())
+    }
+
+    pub fn counts(&self) -> Counts {
+        let sum = |of: fn(&WorkerStats) -> &AtomicU64| -> u64 {
+            self.workers.iter().map(|worker| of(worker).load(Ordering::Relaxed)).sum()
+        };
+        let replication_received = self.replication.received.load(Ordering::Relaxed);
+        let replication_sent = self.replication.sent.load(Ordering::Relaxed);
+        Counts {
+            commands: sum(|worker| &worker.ran),
+            hits: sum(|worker| &worker.lookups.hits),
+            misses: sum(|worker| &worker.lookups.misses),
+            received: sum(|worker| &worker.received) + replication_received,
+            sent: sum(|worker| &worker.sent) + replication_sent,
+            replication_received,
+            replication_sent,
+            disk_waits: sum(|worker| &worker.disk_waits),
+        }
+    }
+
+    /// Records the current totals, to compute rates. Called several times a second.
+    pub fn sample(&self, now: Duration) {
+        let counts = self.counts();
+        self.sampler.lock().add(now, counts);
+    }
+
+    /// Rates of the last moments.
+    pub fn rates(&self) -> Rates {
+        self.sampler.lock().rates()
+    }
+
+    /// Number of keys that have expired since the last reset; `all` is the total.
+    pub fn expired(&self, all: u64) -> u64 {
+        all.saturating_sub(self.expired_before.load(Ordering::Relaxed))
+    }
+
+    /// Requests for commands that are not known.
+    pub fn unknown(&self) -> u64 {
+        self.workers.iter().map(|worker| worker.unknown.load(Ordering::Relaxed)).sum()
+    }
+
+    pub fn errors(&self) -> BTreeMap<String, u64> {
+        let mut sums = BTreeMap::new();
+        for worker in &self.workers {
+            for (code, count) in &*worker.errors.lock() {
+                *sums.entry(code.clone()).or_insert(0) += count;
+            }
+        }
+        sums
+    }
+
+    pub fn reset(&self, expired: u64) {
+        self.expired_before.store(expired, Ordering::Relaxed);
+        for worker in &self.workers {
+            for command in &worker.commands {
+                command.nanos.reset();
+                command.failed.store(0, Ordering::Relaxed);
+                command.rejected.store(0, Ordering::Relaxed);
+            }
+            worker.reads.reset();
+            worker.writes.reset();
+            worker.counters().iter().for_each(|number| number.store(0, Ordering::Relaxed));
+            worker.errors.lock().clear();
+        }
+        self.replication.reset();
+        *self.sampler.lock() = Sampler::default();
+    }
+}

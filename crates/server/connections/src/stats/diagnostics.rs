@@ -1,0 +1,102 @@
+//! Records what is slow: for `SLOWLOG`, for `LATENCY`, and in the log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_acl::spec::CommandList;
+use aryavarth_base::clock;
+use aryavarth_resp::OwnedRequest;
+use aryavarth_settings::LiveConfig;
+
+use super::event_log::EventLog;
+use super::latency::{Latency, SlowCommand, SlowLog};
+use crate::clients::Client;
+
+pub struct Diagnostics {
+    config: Arc<LiveConfig>,
+    commands: CommandList,
+    latency: Latency,
+    slow_log: SlowLog,
+    event_log: EventLog,
+}
+
+impl Diagnostics {
+    pub fn new(config: Arc<LiveConfig>, commands: CommandList) -> Diagnostics {
+        let (latency, slow_log, event_log) = Default::default();
+        Diagnostics { config, commands, latency, slow_log, event_log }
+    }
+
+    pub fn latency(&self) -> &Latency {
+        &self.latency
+    }
+
+    pub fn slow_log(&self) -> &SlowLog {
+        &self.slow_log
+    }
+
+    pub fn event_log(&self) -> &EventLog {
+        &self.event_log
+    }
+
+    /// Records the duration of a command if it exceeds a threshold. `command` returns the entry for
+    /// `SLOWLOG`, if any.
+    #[inline(always)]
+    pub fn note_time(&self, took: Duration, command: impl FnOnce() -> Option<SlowCommand>) {
+        let hot = self.config.hot();
+        if hot.slow_from().is_some_and(|from| took >= from)
+            && let Some(command) = command()
+        {
+            self.note_slow(took, command);
+        }
+        if hot.delay_from().is_some_and(|from| took >= from) {
+            self.note_spike("command", took);
+        }
+    }
+
+    /// Records how long clients waited for replies to writes, if that exceeds the threshold.
+    #[inline]
+    pub fn note_write_delay(&self, wait: Duration) {
+        if self.config.hot().delay_from().is_some_and(|from| wait >= from) {
+            self.note_spike("write-wait", wait);
+        }
+    }
+
+    /// Records how long a client waited for the reply to a write, if that exceeds the threshold.
+    /// `words` is the command as `SLOWLOG` shows it.
+    pub fn note_slow_write(&self, wait: Duration, client: &Client, words: OwnedRequest) {
+        if self.config.hot().slow_from().is_some_and(|from| wait >= from) {
+            self.note_slow(wait, slow_command(client, words));
+        }
+    }
+
+    #[cold]
+    fn note_slow(&self, took: Duration, slow: SlowCommand) {
+        let spec = self.commands.of_request(slow.args.args());
+        let command = spec.map_or("(unknown)", |spec| spec.full_name);
+        let slow = SlowCommand { id: self.slow_log.next_id(), took, command, ..slow };
+        self.event_log.slow_command(&slow);
+        self.slow_log.note(slow, self.config.hot().slow_commands());
+    }
+
+    #[cold]
+    fn note_spike(&self, event: &'static str, took: Duration) {
+        self.event_log.latency_spike(event, took);
+        self.latency.note(event, took);
+    }
+}
+
+/// An entry for `SLOWLOG`.
+/// Its id, its duration and the name of its command are set once it is known to be slow.
+pub fn slow_command(client: &Client, words: OwnedRequest) -> SlowCommand {
+    let names = client.names();
+    SlowCommand {
+        id: 0,
+        at: clock::wall().as_secs(),
+        took: Duration::ZERO,
+        command: "",
+        args: words,
+        peer: client.origin.peer(),
+        name: names.name.clone(),
+        user: names.user.clone(),
+    }
+}

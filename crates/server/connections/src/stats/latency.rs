@@ -1,0 +1,152 @@
+//! Slow commands for `SLOWLOG`, and slow events for `LATENCY`.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_resp::{Args, OwnedRequest};
+use aryavarth_settings::Hot;
+use parking_lot::Mutex;
+
+use crate::stats::redact::redacted;
+
+/// Maximum number of samples kept of an event, as in Redis.
+const SAMPLES: usize = 160;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sample {
+    /// Seconds since 1970.
+    pub at: u64,
+    /// The delay in milliseconds.
+    pub millis: u64,
+}
+
+/// The delays of one event.
+#[derive(Clone, Debug, Default)]
+pub struct Series {
+    /// The newest ones, oldest first; one a second at most.
+    pub samples: VecDeque<Sample>,
+    /// The longest ever, in milliseconds.
+    pub longest: u64,
+}
+
+#[derive(Debug, Default)]
+pub struct Latency {
+    events: Mutex<BTreeMap<&'static str, Series>>,
+}
+
+impl Latency {
+    /// Records a slow event. Only the longest delay of each second is kept.
+    pub fn note(&self, event: &'static str, took: Duration) {
+        let sample = Sample { at: clock::wall().as_secs(), millis: took.as_millis() as u64 };
+        let mut events = self.events.lock();
+        let series = events.entry(event).or_default();
+        series.longest = series.longest.max(sample.millis);
+        match series.samples.back_mut() {
+            Some(last) if last.at == sample.at => last.millis = last.millis.max(sample.millis),
+            _ => series.samples.push_back(sample),
+        }
+        if series.samples.len() > SAMPLES {
+            series.samples.pop_front();
+        }
+    }
+
+    pub fn all(&self) -> BTreeMap<&'static str, Series> {
+        self.events.lock().clone()
+    }
+
+    /// Forgets the named events, or all if none is named. Returns how many.
+    pub fn reset(&self, names: &[&[u8]]) -> usize {
+        let mut events = self.events.lock();
+        let before = events.len();
+        events.retain(|event, _| !names.is_empty() && !names.contains(&event.as_bytes()));
+        before - events.len()
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct SlowCommand {
+    /// From 0.
+    pub id: u64,
+    /// Seconds since 1970.
+    pub at: u64,
+    pub took: Duration,
+    /// The name of the command, as in `config|get`.
+    pub command: &'static str,
+    /// Shortened, and without secrets.
+    pub args: OwnedRequest,
+    /// The client's address.
+    pub peer: String,
+    /// The client's name.
+    pub name: String,
+    pub user: String,
+}
+
+impl SlowCommand {
+    /// Leaves only the name of the command.
+    pub fn hide_arguments(&mut self) {
+        let words = self.command.split('|').chain(["(redacted)"]);
+        self.args = OwnedRequest::of(words.map(str::as_bytes));
+    }
+}
+
+/// The words of a command as `SLOWLOG` shows them: shortened, and without secrets. `command` is its
+/// original name.
+pub fn slow_words(command: &'static str, args: Args<'_>, limits: &Hot) -> OwnedRequest {
+    let (most, longest) = (limits.slow_words(), limits.slow_word_length());
+    let shown = if args.len() > most { most - 1 } else { args.len() };
+    let bytes = args.bytes().min(most.saturating_mul(longest));
+    let mut words = OwnedRequest::with_capacity(shown + 1, bytes);
+    for (at, word) in args.iter().take(shown).enumerate() {
+        let word = redacted(command, args, at).unwrap_or(word);
+        match word.split_at_checked(longest) {
+            Some((start, rest)) if !rest.is_empty() => {
+                words.push([start, format!("... ({} more bytes)", rest.len()).as_bytes()]);
+            }
+            _ => words.push([word, b""]),
+        }
+    }
+    if shown < args.len() {
+        words.push([format!("... ({} more arguments)", args.len() - shown).as_bytes(), b""]);
+    }
+    words
+}
+
+#[derive(Debug, Default)]
+pub struct SlowLog {
+    next: AtomicU64,
+    commands: Mutex<VecDeque<SlowCommand>>,
+}
+
+impl SlowLog {
+    /// The id of a new entry.
+    pub fn next_id(&self) -> u64 {
+        self.next.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Adds a command, and keeps the newest `most`.
+    pub fn note(&self, command: SlowCommand, most: usize) {
+        let mut commands = self.commands.lock();
+        commands.push_front(command);
+        commands.truncate(most);
+    }
+
+    /// The newest `count`, newest first.
+    pub fn newest(&self, count: usize) -> Vec<SlowCommand> {
+        let commands = self.commands.lock();
+        commands.iter().take(count).cloned().collect()
+    }
+
+    pub fn len(&self) -> usize {
+        self.commands.lock().len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub fn reset(&self) {
+        self.commands.lock().clear();
+    }
+}

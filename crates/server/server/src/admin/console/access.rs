@@ -1,0 +1,136 @@
+//! Which user a request has. The console admits no user whom the ports for clients would refuse.
+
+use aryavarth_acl::{AclStore, Login};
+use aryavarth_base::clock;
+use aryavarth_keyspace::databases::Databases;
+use aryavarth_settings::{ClientCertificates, LiveConfig};
+use aryavarth_topology::Database;
+use axum::http::StatusCode;
+
+use super::Console;
+use super::allowed::Effect;
+use super::browser::Browser;
+use super::json::Refusal;
+use crate::command::registry;
+
+pub enum Access {
+    /// Sees measurements, and no keys.
+    Anonymous,
+    /// Has not logged in to a server that needs no password. Reads as `default`, and cannot write.
+    Visitor(Login),
+    User(Login),
+}
+
+impl Access {
+    /// # Errors
+    /// If the request has a token that is not valid any more.
+    pub fn of(
+        console: &Console,
+        acl: &AclStore,
+        config: &LiveConfig,
+        browser: &Browser,
+    ) -> Result<Access, Refusal> {
+        let Some(token) = &browser.token else {
+            let login = acl.default_login();
+            let is_open = login.needs_no_authentication() && admit(config, browser, &login).is_ok();
+            return Ok(if is_open { Access::Visitor(login) } else { Access::Anonymous });
+        };
+        let mut sessions = console.sessions.lock();
+        let credentials = sessions.resume(token, clock::monotonic());
+        let login = credentials.and_then(|it| acl.log_in(&it.user, it.password).ok());
+        let login = login.filter(|login| admit(config, browser, login).is_ok());
+        login.map(Access::User).ok_or_else(|| {
+            sessions.end(token);
+            Refusal::new(StatusCode::UNAUTHORIZED, "The session has ended. Log in again.")
+        })
+    }
+
+    pub fn login(&self) -> Option<&Login> {
+        match self {
+            Access::Anonymous => None,
+            Access::Visitor(login) | Access::User(login) => Some(login),
+        }
+    }
+
+    pub fn required_login(&self) -> Result<Login, Refusal> {
+        let absent = || Refusal::new(StatusCode::UNAUTHORIZED, "Log in to see keys.");
+        self.login().cloned().ok_or_else(absent)
+    }
+
+    /// Refuses a change without a login.
+    pub fn check(&self, effect: Effect) -> Result<(), Refusal> {
+        match (effect, self) {
+            (Effect::Reads, _) | (Effect::Writes, Access::User(_)) => Ok(()),
+            (Effect::Writes, _) => Err(Refusal::forbidden("Log in to change keys.")),
+        }
+    }
+
+    /// The database with this number, if the user may select it.
+    pub fn select(
+        &self,
+        databases: &Databases,
+        number: &serde_json::Value,
+    ) -> Result<Database, Refusal> {
+        let database = number.as_i64().and_then(|number| databases.find(number));
+        let database = database.ok_or_else(Refusal::malformed)?;
+        if database != Database::FIRST && !self.permits(&["SELECT", &database.to_string()]) {
+            return Err(Refusal::forbidden("The user has no permission for SELECT."));
+        }
+        Ok(database)
+    }
+
+    /// Whether the user may run this command.
+    pub fn permits<W: AsRef<[u8]>>(&self, words: &[W]) -> bool {
+        self.permits_in(Database::FIRST, words)
+    }
+
+    /// Whether the user may run this command, and see the values of all keys in its reply.
+    pub fn sees_all_values(&self, words: &[&str]) -> bool {
+        let known = self.login().zip(registry::resolve(words));
+        known.is_some_and(|(login, spec)| login.last_seen().sees_all_values(spec))
+    }
+
+    /// Whether the user may run this command in a database.
+    pub fn permits_in<W: AsRef<[u8]>>(&self, database: Database, words: &[W]) -> bool {
+        let known = self.login().zip(registry::resolve(words));
+        known.is_some_and(|(login, spec)| login.last_seen().permits(spec, words, database).is_ok())
+    }
+}
+
+/// Refuses all logins if each client on the network needs a certificate.
+pub fn admit_logins(config: &LiveConfig) -> Result<(), Refusal> {
+    let config = config.current();
+    if config.port == 0
+        && config.tls_port != 0
+        && config.tls_auth_clients == ClientCertificates::Yes
+    {
+        return Err(Refusal::forbidden(
+            "This server demands client certificates, which the console cannot check.",
+        ));
+    }
+    Ok(())
+}
+
+/// A user without a password is protected by the reach of the client port. The admin endpoint may
+/// reach further, so only a browser that could use that port as well is admitted.
+pub fn admit(config: &LiveConfig, browser: &Browser, login: &Login) -> Result<(), Refusal> {
+    admit_logins(config)?;
+    if !login.last_seen().needs_no_password() {
+        return Ok(());
+    }
+    if !browser.is_page {
+        return Err(Refusal::forbidden(
+            "A user without a password can log in only from the console's page.",
+        ));
+    }
+    let config = config.current();
+    // A listed name stands for a proxy, whose clients can claim to be local.
+    let reaches_port = browser.is_local && config.port != 0 && config.admin_hosts.is_empty();
+    if !reaches_port {
+        return Err(Refusal::forbidden(
+            "A user without a password can log in only at localhost, and only if `port` is open \
+             and `admin-hosts` is empty. Give the user a password.",
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,106 @@
+//! The commands of the key browser. None of them can ask for more than a page. `prompt` has the rules
+//! for typed commands.
+
+use aryavarth_types::integer::parse_i64;
+use aryavarth_types::types::ValueType;
+
+/// Maximum number of keys or elements of a page.
+const MAX_COUNT: i64 = 1000;
+/// Maximum number of bytes of a part of a string.
+const MAX_BYTES: i64 = 64 << 10;
+
+/// In a form, `_` is any word. `count` is the size of a page. `last` and `end` are the last
+/// element and the last byte of a range whose start is the word before. `A|B` is either word.
+const READS: &[&str] = &[
+    "SCAN _ MATCH _ COUNT count",
+    "SCAN _ MATCH _ COUNT count TYPE _",
+    "TYPE _",
+    "PTTL _",
+    "MEMORY USAGE _",
+    "GETRANGE _ _ end",
+    "HSCAN _ _ MATCH _ COUNT count",
+    "LINDEX _ _",
+    "LRANGE _ _ last",
+    "SSCAN _ _ MATCH _ COUNT count",
+    "ZSCAN _ _ MATCH _ COUNT count",
+    "ZRANGE _ _ last WITHSCORES",
+    "XRANGE _ _ + COUNT count",
+    "XINFO GROUPS _",
+    "XINFO CONSUMERS _ _",
+    "XPENDING _ _ _ + count",
+    "XPENDING _ _ _ + count _",
+    "HGET _ _",
+    "JSON.DEBUG MEMORY _",
+    "JSON.GET _ _",
+    "INFO search",
+    "FT._LIST",
+    "FT.INFO _",
+    "FT.SEARCH _ _ WITHSCORES|NOCONTENT LIMIT _ count DIALECT _",
+    "FT.SEARCH _ _ WITHSCORES|NOCONTENT LIMIT _ count DIALECT _ PARAMS 2 _ _",
+    "FT.SEARCH _ _ WITHSCORES|NOCONTENT LIMIT _ count DIALECT _ SORTBY _ ASC|DESC",
+    "FT.SEARCH _ _ WITHSCORES|NOCONTENT LIMIT _ count DIALECT _ SORTBY _ ASC|DESC PARAMS 2 _ _",
+];
+
+const WRITES: &[&str] = &[
+    "EXPIRE _ _",
+    "PERSIST _",
+    "SET _ _ NX",
+    "SET _ _ IFEQ _ KEEPTTL",
+    "HSET _ _ _",
+    "HDEL _ _",
+    "RPUSH _ _",
+    "LSET _ _ _",
+    "LREM _ 1 _",
+    "SADD _ _",
+    "SREM _ _",
+    "ZADD _ _ _",
+    "ZREM _ _",
+    "XADD _ * _ _",
+    "XDEL _ _",
+    "JSON.SET _ $ _ NX|XX",
+    "MULTI",
+    "EXEC",
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Effect {
+    Reads,
+    Writes,
+}
+
+/// `None` if the console does not run the command.
+pub fn effect<W: AsRef<[u8]>>(words: &[W]) -> Option<Effect> {
+    let is_in = |forms: &[&str]| forms.iter().any(|form| has_form(words, form));
+    if is_in(READS) || is_in_table_of_types(words) {
+        Some(Effect::Reads)
+    } else {
+        (is_in(WRITES) || deletes_page(words)).then_some(Effect::Writes)
+    }
+}
+
+fn deletes_page<W: AsRef<[u8]>>(words: &[W]) -> bool {
+    matches!(words, [name, keys @ ..] if name.as_ref() == b"DEL" && keys.len() <= MAX_COUNT as usize)
+}
+
+/// Whether it asks for the length or the summary of a value.
+fn is_in_table_of_types<W: AsRef<[u8]>>(words: &[W]) -> bool {
+    let types = ValueType::all().map(ValueType::info);
+    let mut names =
+        types.flat_map(|it| [it.length.map(|it| it.command), it.summary_command]).flatten();
+    matches!(words, [name, _] if names.any(|known| known.as_bytes() == name.as_ref()))
+}
+
+fn has_form<W: AsRef<[u8]>>(words: &[W], form: &str) -> bool {
+    let number = |at: usize| parse_i64(words[at].as_ref()).filter(|number| *number >= 0);
+    let ends_range = |at: usize, most: i64| {
+        number(at - 1).zip(number(at)).is_some_and(|(first, last)| last - first < most)
+    };
+    form.split(' ').count() == words.len()
+        && form.split(' ').enumerate().all(|(at, part)| match part {
+            "_" => true,
+            "count" => number(at).is_some_and(|count| count <= MAX_COUNT),
+            "last" => ends_range(at, MAX_COUNT),
+            "end" => ends_range(at, MAX_BYTES),
+            literals => literals.split('|').any(|it| it.as_bytes() == words[at].as_ref()),
+        })
+}

@@ -1,0 +1,47 @@
+//! `/api/cluster`: the answer of `CLUSTER STATUS`; `null` for a single server.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_node::Clustered;
+use axum::extract::State;
+use serde_json::Value;
+use tokio::sync::Mutex;
+
+use super::Console;
+use super::json::{Answer, Json, Refusal};
+use crate::one_server;
+
+/// How long an answer is reused. It comes from the leader of the meta group, which browsers must not
+/// be able to keep busy.
+const FRESH: Duration = Duration::from_secs(1);
+
+type Status = Result<Value, String>;
+
+/// The last answer, and its time by the monotonic clock.
+#[derive(Default)]
+pub struct Cache(Arc<Mutex<Option<(Duration, Status)>>>);
+
+pub async fn show(State(console): State<Arc<Console>>) -> Answer {
+    let server = console.server()?;
+    let mut cached = Arc::clone(&console.cluster_status.0).lock_owned().await;
+    let refresh = move || {
+        cached.take_if(|(time, _)| clock::monotonic() >= *time + FRESH);
+        let ask = || {
+            let status = status(server.cluster.as_deref());
+            (clock::monotonic(), status)
+        };
+        cached.get_or_insert_with(ask).1.clone()
+    };
+    let status = tokio::task::spawn_blocking(refresh).await.map_err(Refusal::unavailable)?;
+    status.map(Json).map_err(Refusal::unavailable)
+}
+
+/// Waits for another node.
+fn status(cluster: Option<&Clustered>) -> Status {
+    let Some(cluster) = cluster else { return Ok(Value::Null) };
+    let node = cluster.node.get().ok_or("The node is starting.")?;
+    let status = node.status().map_err(|error| error.to_string())?;
+    one_server::cluster_status(&status).map_err(|error| error.to_string())
+}

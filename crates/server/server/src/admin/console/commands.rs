@@ -1,0 +1,96 @@
+//! `/api/commands`: runs the commands of the key browser.
+//!
+//! ```text
+//!  { "database": 0, "commands": [["TYPE", "k"], …] }    ─▶  { "replies": ["hash", …] }
+//!  { "database": 0, "commands": [["SCAN", …]], "node": 3 }    the keys of the shards that node 3 leads
+//! ```
+
+use std::sync::Arc;
+
+use aryavarth_acl::Login;
+use aryavarth_node::tasks;
+use aryavarth_resp::{Command, ReplyDecoder, Value};
+use aryavarth_topology::{Database, NodeId};
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::State;
+use serde_json::json;
+
+use super::access::Access;
+use super::allowed::{self, Effect};
+use super::browser::Browser;
+use super::json::{self, Answer, Json, Refusal};
+use super::{Console, connection};
+use crate::proxy::read_at_node;
+use crate::server::Server;
+
+/// Maximum length of a request, in bytes.
+pub const MAX_BODY: usize = 1 << 20;
+const MAX_COMMANDS: usize = 1000;
+
+type Words = Vec<Vec<u8>>;
+
+pub async fn run(
+    State(console): State<Arc<Console>>,
+    Extension(browser): Extension<Browser>,
+    body: Body,
+) -> Answer {
+    let server = console.server()?;
+    let access = Access::of(&console, &server.acl, &server.config, &browser)?;
+    let login = access.required_login()?;
+    let body = json::read(body, MAX_BODY).await?;
+    let _running = console.running.acquire().await.map_err(Refusal::unavailable)?;
+    let request = json::parse(&body)?;
+    let (commands, effect) = parse_commands(&request["commands"])?;
+    access.check(effect)?;
+    let database = access.select(server.data.databases(), &request["database"])?;
+    let replies = match (request["node"].as_u64(), &commands[..]) {
+        (None, _) => {
+            let commands: Vec<Command> = commands.iter().map(Command::from_iter).collect();
+            connection::exchange(&server, &browser, Some((login, database)), &commands, effect)
+                .await?
+        }
+        (Some(node), [scan]) if scan[0] == b"SCAN" => {
+            if !access.permits_in(database, scan) {
+                return Err(Refusal::forbidden("The user has no permission for SCAN."));
+            }
+            vec![scan_at(&server, NodeId(node), (login, database), scan).await?]
+        }
+        _ => return Err(Refusal::malformed()),
+    };
+    Ok(Json(json!({ "replies": replies.iter().map(json::from_reply).collect::<Vec<_>>() })))
+}
+
+/// The commands, and whether any of them writes.
+fn parse_commands(commands: &serde_json::Value) -> Result<(Vec<Words>, Effect), Refusal> {
+    let commands = commands.as_array().filter(|commands| commands.len() <= MAX_COMMANDS);
+    let (mut parsed, mut effect) = (Vec::new(), Effect::Reads);
+    for command in commands.ok_or_else(Refusal::malformed)? {
+        let words = command.as_array().ok_or_else(Refusal::malformed)?;
+        let words = words.iter().map(json::to_bytes).collect::<Result<Words, Refusal>>()?;
+        let refused = || Refusal::forbidden("The console does not run this command.");
+        effect = effect.max(allowed::effect(&words).ok_or_else(refused)?);
+        parsed.push(words);
+    }
+    Ok((parsed, effect))
+}
+
+/// `SCAN` has no key by which it could be routed. The other node checks the permissions again.
+async fn scan_at(
+    server: &Arc<Server>,
+    node: NodeId,
+    (login, database): (Login, Database),
+    scan: &Words,
+) -> Result<Value, Refusal> {
+    let cluster = server.cluster.as_deref().filter(|_| server.data.is_sharded());
+    let cluster = cluster.ok_or_else(Refusal::malformed)?;
+    let (user, request) = (login.last_seen().name().into(), Command::from_iter(scan).packed());
+    let read = read_at_node(Arc::clone(server), node, (user, database), request);
+    let read = async move { tokio::time::timeout(connection::TIMEOUT, read).await.ok().flatten() };
+    let silent = || Refusal::unavailable(format!("Node {node} does not answer."));
+    let reply = tasks::begin(&cluster.runtime, read).await.ok().flatten().ok_or_else(silent)?;
+    if reply.len() > connection::MAX_REPLIES {
+        return Err(connection::too_long(Effect::Reads));
+    }
+    ReplyDecoder::default().decode(&mut &reply[..]).ok().flatten().ok_or_else(silent)
+}

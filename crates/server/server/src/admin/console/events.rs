@@ -1,0 +1,359 @@
+//! The events that this node has seen, and how those of several nodes become one list.
+//!
+//! A node compares its view of the cluster with that of a second ago. Each node has a view of all
+//! nodes, so most events are seen several times, and survive the restart of one node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_node::{ClusterView, Summary};
+use aryavarth_topology::{
+    Mode, NodeId, NodeSet, Outage, Reachability, Replicas, ShardId, Topology,
+};
+use serde_json::{Value, json};
+
+use super::Console;
+use crate::admin::health::{Health, Trouble};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Equal events of different nodes within this many milliseconds are one event.
+const SAME_WITHIN: u64 = 10_000;
+/// Parts of the problems in a summary that have events of their own.
+const KNOWN_PROBLEMS: [&str; 4] = [" missing", "disk full", "backup ", ": stopping"];
+
+// The tones of events, as the page names them.
+const INFO: &str = "info";
+const GOOD: &str = "good";
+const WARN: &str = "warn";
+const BAD: &str = "bad";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// Milliseconds since 1970.
+    pub time: u64,
+    pub tone: String,
+    /// If there are shards, their numbers end this sentence.
+    pub text: String,
+    pub shards: BTreeSet<u16>,
+}
+
+/// Adds the events of each interval to the history. Never returns.
+pub async fn record(console: Arc<Console>) {
+    let mut watch = None;
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let Some(server) = console.slot.server() else { continue };
+        let view = server.cluster.as_ref().map(|cluster| cluster.views.newest());
+        let name = match view.as_ref().map(|view| view.myself) {
+            None => "server".to_owned(),
+            Some(Some(node)) => format!("node {node}"),
+            Some(None) => continue,
+        };
+        let mut found = Found { time: clock::unix_millis(), events: Vec::new() };
+        let watch = watch.get_or_insert_with(|| {
+            found.add(INFO, format!("{name} started, version {}", env!("CARGO_PKG_VERSION")));
+            Watch::default()
+        });
+        watch.note_trouble(&name, Health::trouble_of(&console.slot), &mut found);
+        if let Some(view) = view {
+            watch.note_view(view, &mut found);
+        }
+        console.history.lock().series.add_events(found.events);
+    }
+}
+
+/// The events of one interval.
+struct Found {
+    time: u64,
+    events: Vec<Event>,
+}
+
+impl Found {
+    fn add(&mut self, tone: &str, text: String) {
+        let (time, tone) = (self.time, tone.to_owned());
+        self.events.push(Event { time, tone, text, shards: BTreeSet::new() });
+    }
+
+    /// Adds an event of a group, whose name completes `text`.
+    fn add_shard(&mut self, mode: Mode, tone: &str, text: String, shard: ShardId) {
+        if mode == Mode::Replicated {
+            if mode.shows(shard) {
+                self.add(tone, format!("{text} {}", mode.name(shard)));
+            }
+            return;
+        }
+        let at = self.events.iter().position(|event| event.text == text).unwrap_or_else(|| {
+            self.add(tone, text);
+            self.events.len() - 1
+        });
+        self.events[at].shards.insert(shard.0);
+    }
+}
+
+/// The state that the next interval is compared with.
+#[derive(Default)]
+struct Watch {
+    trouble: Option<Trouble>,
+    view: Option<Arc<ClusterView>>,
+    /// The last known leaders. A view has none during an election.
+    leaders: BTreeMap<ShardId, NodeId>,
+}
+
+impl Watch {
+    fn note_trouble(&mut self, name: &str, trouble: Option<Trouble>, found: &mut Found) {
+        let kind = |trouble: &Option<Trouble>| trouble.as_ref().map(std::mem::discriminant);
+        if kind(&trouble) == kind(&self.trouble) {
+            return;
+        }
+        match (&self.trouble, &trouble) {
+            (_, Some(Trouble::Fenced(why))) => found.add(BAD, format!("{name}: {why}")),
+            (_, Some(Trouble::Stalled(stall))) => {
+                found.add(BAD, format!("{name}: stalled, {}", stall.activity.symptom()));
+            }
+            (_, Some(Trouble::DiskFull(_))) => found.add(BAD, format!("{name}: disk full")),
+            (Some(Trouble::Backup(_)), _) => found.add(GOOD, format!("{name}: backup works again")),
+            (Some(Trouble::Save(_)), None) => found.add(GOOD, format!("{name}: save works again")),
+            // A failing backup hides whether saves still fail.
+            (Some(Trouble::Save(_)), Some(_)) => {}
+            (Some(_), _) => found.add(GOOD, format!("{name}: accepts writes again")),
+            (None, _) => {}
+        }
+        if let Some(Trouble::Backup(why) | Trouble::Save(why)) = &trouble {
+            found.add(WARN, format!("{name}: {why}"));
+        }
+        self.trouble = trouble;
+    }
+
+    fn note_view(&mut self, new: Arc<ClusterView>, found: &mut Found) {
+        // Until its first summary, a node knows only what it has saved before its restart.
+        if new.summary == Summary::default() {
+            return;
+        }
+        if let Some(old) = &self.view {
+            if let Some((old, new)) = old.topology.as_deref().zip(new.topology.as_deref()) {
+                compare_nodes(old, new, found);
+                compare_replicas(old, new, found);
+            }
+            compare_reachability(old, &new, found);
+            compare_problems(&old.summary, &new.summary, found);
+        }
+        let mode = new.topology.as_ref().map(|topology| topology.mode()).unwrap_or_default();
+        for (&shard, &leader) in &new.leaders {
+            if self.leaders.insert(shard, leader).is_some_and(|last| last != leader) {
+                found.add_shard(mode, INFO, format!("node {leader} elected leader of"), shard);
+            }
+        }
+        if let Some(old) = &self.view {
+            compare_outages(mode, old, &new, found);
+        }
+        self.view = Some(new);
+    }
+}
+
+fn compare_nodes(old: &Topology, new: &Topology, found: &mut Found) {
+    for node in new.nodes() {
+        let (id, address, state) = (node.id, &node.client, node.state);
+        match old.node(id) {
+            None => found.add(INFO, format!("node {id} ({address}) joined the cluster")),
+            Some(it) if it.state != state => found.add(INFO, format!("node {id} is now {state}")),
+            Some(_) => {}
+        }
+    }
+    for node in old.nodes().filter(|node| new.node(node.id).is_none()) {
+        found.add(INFO, format!("node {} ({}) left the cluster", node.id, node.client));
+    }
+    if old.version() != new.version() {
+        found.add(GOOD, format!("upgrade to cluster version {} finalized", new.version()));
+    }
+}
+
+fn compare_replicas(old: &Topology, new: &Topology, found: &mut Found) {
+    let mode = new.mode();
+    let arriving = |group: &Replicas| -> NodeSet {
+        group.running.as_ref().map(|step| step.add.clone()).unwrap_or_default()
+    };
+    for (shard, group) in new.groups() {
+        let Some(before) = old.replicas(shard) else {
+            found.add_shard(mode, INFO, "a split created".to_owned(), shard);
+            continue;
+        };
+        for node in arriving(group).difference(&arriving(before)) {
+            found.add_shard(mode, INFO, format!("move begun: node {node} gets a copy of"), shard);
+        }
+        for node in group.voters.difference(&before.voters) {
+            found.add_shard(mode, INFO, format!("move done: node {node} has a copy of"), shard);
+        }
+        for node in before.voters.difference(&group.voters) {
+            found.add_shard(
+                mode,
+                INFO,
+                format!("move done: node {node} dropped its copy of"),
+                shard,
+            );
+        }
+    }
+}
+
+fn compare_reachability(old: &ClusterView, new: &ClusterView, found: &mut Found) {
+    for node in new.topology.iter().flat_map(|topology| topology.nodes()) {
+        let of = |view: &ClusterView| *view.nodes.get(&node.id).unwrap_or(&Reachability::Reachable);
+        let (tone, state) = match of(new) {
+            same if same == of(old) => continue,
+            Reachability::Reachable => (GOOD, "is back"),
+            Reachability::Unreachable => (BAD, "unreachable"),
+            Reachability::Lost => (BAD, "counts as lost"),
+        };
+        found.add(tone, format!("node {} ({}) {state}", node.id, node.client));
+    }
+}
+
+fn compare_outages(mode: Mode, old: &ClusterView, new: &ClusterView, found: &mut Found) {
+    for (shard, outage) in new.outages.iter().filter(|(it, why)| old.outages.get(*it) != Some(*why))
+    {
+        let text = match outage {
+            Outage::Electing => "down: no leader of",
+            Outage::NoMajority => "down: no majority of",
+        };
+        found.add_shard(mode, BAD, text.to_owned(), *shard);
+    }
+    for shard in old.outages.keys().filter(|shard| !new.outages.contains_key(*shard)) {
+        found.add_shard(mode, GOOD, "available again:".to_owned(), *shard);
+    }
+}
+
+/// The other problems of nodes, such as a slow disk or a wrong clock.
+fn compare_problems(old: &Summary, new: &Summary, found: &mut Found) {
+    let (old, new) = (problems_of_nodes(old), problems_of_nodes(new));
+    for (_, what) in new.iter().filter(|(kind, _)| !old.contains_key(*kind)) {
+        found.add(WARN, (*what).to_owned());
+    }
+    for (_, what) in old.iter().filter(|(kind, _)| !new.contains_key(*kind)) {
+        found.add(GOOD, format!("ended: {what}"));
+    }
+}
+
+/// By their text without durations and counts, which change while a problem lasts.
+fn problems_of_nodes(summary: &Summary) -> BTreeMap<String, &str> {
+    let texts = summary.problems.iter().map(|problem| problem.what.as_str());
+    let is_new = |what: &&str| !KNOWN_PROBLEMS.iter().any(|known| what.contains(known));
+    let kind = |what: &str| {
+        let (node, state) = what.strip_prefix("node ")?.split_once(": ")?;
+        let state = state.replace("copies", "copy");
+        Some(format!("{node} {}", state.replace(|it: char| !it.is_alphabetic(), "")))
+    };
+    texts.filter(is_new).filter_map(|what| Some((kind(what)?, what))).collect()
+}
+
+/// An event, and the shards that each node has reported for it.
+struct Merged<'e> {
+    first: &'e Event,
+    reports: BTreeMap<Option<u64>, BTreeSet<u16>>,
+}
+
+impl Merged<'_> {
+    /// Whether the event is another report of this one, and no repetition.
+    fn includes(&self, node: Option<u64>, event: &Event) -> bool {
+        let is_new =
+            |shards: &BTreeSet<u16>| !shards.is_empty() && shards.is_disjoint(&event.shards);
+        self.first.text == event.text && self.reports.get(&node).is_none_or(is_new)
+    }
+}
+
+/// The newest `most` events of these nodes, the newest first.
+pub fn merge<'e>(events: impl Iterator<Item = (Option<u64>, &'e Event)>, most: usize) -> Value {
+    let mut events: Vec<_> = events.collect();
+    events.sort_by_key(|(_, event)| event.time);
+    let mut merged: Vec<Merged<'_>> = Vec::new();
+    for (node, event) in events {
+        let recent = merged.partition_point(|it| event.time - it.first.time > SAME_WITHIN);
+        match merged[recent..].iter_mut().rfind(|it| it.includes(node, event)) {
+            Some(same) => same.reports.entry(node).or_default().extend(&event.shards),
+            None => {
+                merged.push(Merged { first: event, reports: [(node, event.shards.clone())].into() })
+            }
+        }
+    }
+    let row = |Merged { first, reports }: &Merged<'_>| {
+        let mut row = json!({
+            "time": first.time,
+            "tone": first.tone,
+            "text": first.text,
+            "seen_by": reports.keys().flatten().collect::<Vec<_>>(),
+        });
+        let shards: BTreeSet<_> = reports.values().flatten().collect();
+        if !shards.is_empty() {
+            row["shards"] = json!(shards);
+        }
+        row
+    };
+    merged.iter().rev().take(most).map(row).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth_node::status::{Condition, Problem};
+
+    use super::*;
+
+    fn texts(found: &Found) -> Vec<&str> {
+        found.events.iter().map(|event| event.text.as_str()).collect()
+    }
+
+    #[test]
+    fn a_full_disk_is_reported_when_it_begins_and_when_it_ends() {
+        let (mut watch, mut found) = (Watch::default(), Found { time: 0, events: Vec::new() });
+        let full = || Some(Trouble::DiskFull(String::new()));
+        for trouble in [None, full(), full(), None, None] {
+            watch.note_trouble("node 2", trouble, &mut found);
+        }
+        assert_eq!(texts(&found), ["node 2: disk full", "node 2: accepts writes again"]);
+    }
+
+    #[test]
+    fn only_changes_of_leaders_and_problems_are_events() {
+        let (mut watch, mut found) = (Watch::default(), Found { time: 0, events: Vec::new() });
+        let slow = |millis| format!("node 1 (a:1): disk slow, a sync takes {millis} ms");
+        for (leader, millis) in [(Some(1), None), (None, Some(300)), (Some(2), Some(450))] {
+            let problems = millis.map(|millis| Problem { what: slow(millis), action: None });
+            let problems = problems.into_iter().collect();
+            let view = ClusterView {
+                leaders: leader.map(|node| (ShardId(5), NodeId(node))).into_iter().collect(),
+                summary: Summary { state: Condition::Ok, problems, ..Summary::default() },
+                ..ClusterView::default()
+            };
+            watch.note_view(Arc::new(view), &mut found);
+        }
+        assert_eq!(texts(&found), [slow(300).as_str(), "node 2 elected leader of"]);
+        assert_eq!(found.events[1].shards, BTreeSet::from([5]));
+    }
+
+    #[test]
+    fn reports_of_several_nodes_are_one_event_and_a_repetition_is_another() {
+        let event = |node, time, text: &str, shards: &[u16]| {
+            let (tone, shards) = (INFO.to_owned(), shards.iter().copied().collect());
+            (Some(node), Event { time, tone, text: text.to_owned(), shards })
+        };
+        let events = [
+            event(1, 1000, "away", &[]),
+            event(2, 1500, "away", &[]),
+            event(1, 2000, "leads", &[1]),
+            event(1, 3000, "leads", &[2]),
+            event(2, 3500, "leads", &[1, 2]),
+            event(1, 5000, "away", &[]),
+            event(2, 60_000, "away", &[]),
+        ];
+        let merged = merge(events.iter().map(|(node, event)| (*node, event)), 10);
+        let short = |it: &Value| json!([it["time"], it["shards"], it["seen_by"]]);
+        assert_eq!(
+            merged.as_array().unwrap().iter().map(short).collect::<Value>(),
+            json!([
+                [60_000, null, [2]],
+                [5000, null, [1]],
+                [2000, [1, 2], [1, 2]],
+                [1000, null, [1, 2]]
+            ])
+        );
+    }
+}

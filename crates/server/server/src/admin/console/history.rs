@@ -1,0 +1,216 @@
+//! The measurements of this node in the last hour. They are in memory, and a restart loses them.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_connections::stats::busy_keys::{BusyKey, SAMPLE_INTERVAL, busiest};
+use aryavarth_connections::stats::{Kind, Stats, hit_ratio};
+use aryavarth_keyspace::Data;
+use aryavarth_os::process;
+use aryavarth_write_path::metrics::BUCKETS;
+use serde_json::{Value, json};
+
+use super::Console;
+use super::json;
+use super::series::{Point, Series};
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between checks whether the server has started.
+const START_INTERVAL: Duration = Duration::from_millis(100);
+/// Number of intervals for which the busiest keys are kept: one minute.
+const KEY_INTERVALS: usize = 12;
+/// Number of keys that are kept of each interval, and number of keys that are shown.
+const KEPT_KEYS: usize = 100;
+const SHOWN_KEYS: usize = 20;
+
+/// The names of the values of a point. Rates are per second, waits in microseconds, sizes in bytes.
+/// Add new ones at the end.
+pub const COLUMNS: [&str; 23] = [
+    "time",
+    "commands",
+    "reads",
+    "writes",
+    "read_p50",
+    "read_p99",
+    "write_p50",
+    "write_p99",
+    "disk_writes",
+    "client_writes",
+    "resident",
+    "index",
+    "client_buffers",
+    "log",
+    "live",
+    "stale",
+    "compaction_debt",
+    "cache",
+    "disk_reads",
+    "disk_waits",
+    "hit_percent",
+    "needed",
+    "page_cache",
+];
+
+#[derive(Default)]
+pub struct History {
+    pub series: Series,
+    /// The length of each interval, and its busiest keys.
+    keys: VecDeque<(Duration, Vec<BusyKey>)>,
+}
+
+impl History {
+    fn add(&mut self, point: Point, keys: (Duration, Vec<BusyKey>)) {
+        self.series.add_point(point);
+        self.keys.push_back(keys);
+        self.keys.drain(..self.keys.len().saturating_sub(KEY_INTERVALS));
+    }
+
+    /// The busiest keys of the last minute, with their estimated uses per second.
+    pub fn busy_keys(&self) -> Value {
+        let span: Duration = self.keys.iter().map(|(span, _)| *span).sum();
+        let all = self.keys.iter().flat_map(|(_, keys)| keys.iter().cloned());
+        let row = |key: &BusyKey| {
+            json!({
+                "database": key.database.0,
+                "key": json::from_bytes(&key.name),
+                "length": key.length,
+                "rate": (key.samples * SAMPLE_INTERVAL) as f64 / span.as_secs_f64(),
+            })
+        };
+        // A single sample says nothing about a key.
+        busiest(all, SHOWN_KEYS).iter().filter(|key| key.samples > 1).map(row).collect()
+    }
+}
+
+/// Adds a point in each interval. Never returns.
+pub async fn record(console: Arc<Console>) {
+    let mut last = None;
+    loop {
+        tokio::time::sleep(if last.is_some() { until_next_point() } else { START_INTERVAL }).await;
+        let Some(server) = console.slot.server() else { continue };
+        let console = Arc::clone(&console);
+        // The statistics of the store may wait for a lock, and this thread must answer probes.
+        let measure = tokio::task::spawn_blocking(move || {
+            let totals = Totals::of(&server.data, &server.stats);
+            if let Some(last) = &last {
+                let keys = (totals.since(last), busiest(server.stats.take_keys(), KEPT_KEYS));
+                console.history.lock().add(totals.point(last, &server.data), keys);
+            }
+            totals
+        });
+        last = measure.await.ok();
+    }
+}
+
+/// All nodes measure at the multiples of the interval, so that the page can add their points.
+fn until_next_point() -> Duration {
+    let passed = Duration::from_millis(clock::unix_millis() % INTERVAL.as_millis() as u64);
+    let left = INTERVAL.saturating_sub(passed);
+    // The rates of a very short interval would be noise.
+    if left < INTERVAL / 5 { left + INTERVAL } else { left }
+}
+
+/// The nearest multiple of the interval, in seconds since 1970.
+fn time_of_point() -> f64 {
+    (clock::wall().as_secs_f64() / INTERVAL.as_secs_f64()).round() * INTERVAL.as_secs_f64()
+}
+
+/// The counters of the server at one moment.
+struct Totals {
+    /// By the monotonic clock.
+    time: Duration,
+    commands: u64,
+    disk_waits: u64,
+    reads: [u64; BUCKETS],
+    writes: [u64; BUCKETS],
+    store: aryavarth::Stats,
+}
+
+impl Totals {
+    fn of(data: &Data, stats: &Stats) -> Totals {
+        let counts = stats.counts();
+        Totals {
+            store: data.store_stats(),
+            time: clock::monotonic(),
+            commands: counts.commands,
+            disk_waits: counts.disk_waits,
+            reads: stats.waits(Kind::Read).counts(),
+            writes: stats.waits(Kind::Write).counts(),
+        }
+    }
+
+    fn since(&self, last: &Totals) -> Duration {
+        self.time.saturating_sub(last.time)
+    }
+
+    /// In the order of [`COLUMNS`]. Counters fall at `CONFIG RESETSTAT`, which counts as no change.
+    fn point(&self, last: &Totals, data: &Data) -> Point {
+        let seconds = self.since(last).as_secs_f64();
+        let rate = |count: u64| Some((count as f64 / seconds * 10.0).round() / 10.0);
+        let size = |bytes: u64| Some(bytes as f64);
+        let reads: [u64; BUCKETS] =
+            std::array::from_fn(|at| self.reads[at].saturating_sub(last.reads[at]));
+        let writes: [u64; BUCKETS] =
+            std::array::from_fn(|at| self.writes[at].saturating_sub(last.writes[at]));
+        let wait = |counts, share| quantile(counts, share).map(|nanos| (nanos / 1e3).round());
+        let disk_waits = self.disk_waits.saturating_sub(last.disk_waits);
+        let requests: u64 = reads.iter().chain(&writes).sum();
+        let store = &self.store;
+        let point: [_; COLUMNS.len()] = [
+            Some(time_of_point()),
+            rate(self.commands.saturating_sub(last.commands)),
+            rate(reads.iter().sum()),
+            rate(writes.iter().sum()),
+            wait(&reads, 0.5),
+            wait(&reads, 0.99),
+            wait(&writes, 0.5),
+            wait(&writes, 0.99),
+            rate(store.bytes_written.saturating_sub(last.store.bytes_written)),
+            rate(store.user_bytes_written.saturating_sub(last.store.user_bytes_written)),
+            size(process::resident_memory()),
+            size(store.index_bytes),
+            size(data.memory().total() as u64),
+            size(store.log_bytes),
+            size(store.live_bytes),
+            size(store.stale_bytes),
+            size(store.compaction_debt),
+            size(store.cache_bytes),
+            rate(store.disk_reads.saturating_sub(last.store.disk_reads)),
+            rate(disk_waits),
+            hit_ratio(requests, disk_waits).map(|ratio| (ratio * 1e4).floor() / 100.0),
+            size(process::needed_memory()),
+            size(process::mapped_files()),
+        ];
+        point.to_vec()
+    }
+}
+
+/// The value below which this share of a histogram lies, interpolated within its bucket.
+fn quantile(counts: &[u64; BUCKETS], share: f64) -> Option<f64> {
+    let mut rank = counts.iter().sum::<u64>() as f64 * share;
+    for (bucket, count) in counts.iter().enumerate().filter(|(_, count)| **count > 0) {
+        let (lowest, count) = ((1u64 << bucket) as f64 / 2.0, *count as f64);
+        if rank <= count {
+            return Some(lowest + lowest * rank / count);
+        }
+        rank -= count;
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quantiles_lie_in_the_bucket_of_their_rank() {
+        let mut counts = [0; BUCKETS];
+        assert_eq!(quantile(&counts, 0.5), None);
+        // From 512 to 1023, and from 4096 to 8191.
+        (counts[10], counts[13]) = (80, 20);
+        assert_eq!(quantile(&counts, 0.5), Some(832.0));
+        assert_eq!(quantile(&counts, 0.9), Some(6144.0));
+    }
+}

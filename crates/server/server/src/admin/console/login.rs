@@ -1,0 +1,81 @@
+//! `/api/session`: logs in and out.
+
+use std::sync::Arc;
+
+use aryavarth_acl::PasswordDigest;
+use aryavarth_base::clock;
+use aryavarth_resp::{Value, cmd};
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::State;
+use serde_json::json;
+
+use super::access::{Access, admit, admit_logins};
+use super::allowed::Effect;
+use super::browser::Browser;
+use super::json::{self, Answer, Json, Refusal};
+use super::sessions::Credentials;
+use super::{Console, connection};
+use crate::server::build::random_id;
+
+/// Maximum length of a request, in bytes.
+const MAX_BODY: usize = 8 << 10;
+
+/// The user of the request, and what the key browser must know of the server.
+pub async fn show(
+    State(console): State<Arc<Console>>,
+    Extension(browser): Extension<Browser>,
+) -> Answer {
+    let server = console.server()?;
+    let access = Access::of(&console, &server.acl, &server.config, &browser)?;
+    Ok(Json(json!({
+        "user": access.login().map(|login| json::from_bytes(login.last_seen().name())),
+        "logged_in": matches!(access, Access::User(_)),
+        "databases": server.data.databases().all().count(),
+        "sharded": server.data.is_sharded(),
+    })))
+}
+
+pub async fn log_in(
+    State(console): State<Arc<Console>>,
+    Extension(browser): Extension<Browser>,
+    body: Body,
+) -> Answer {
+    let request = json::parse(&json::read(body, MAX_BODY).await?)?;
+    let (user, password) =
+        (json::to_bytes(&request["user"])?, json::to_bytes(&request["password"])?);
+    let server = console.server()?;
+    admit_logins(&server.config)?;
+    // A real `AUTH`, so that failures are delayed and appear in `ACL LOG` as those of any client.
+    let auth = cmd("AUTH").arg(&user).arg(&password);
+    match connection::exchange(&server, &browser, None, &[auth], Effect::Reads).await?.first() {
+        Some(reply) if reply.is_ok() => {}
+        Some(Value::Error(error)) if error.code() != "WRONGPASS" => {
+            return Err(Refusal::forbidden(error.to_string()));
+        }
+        _ => return Err(Refusal::forbidden("Wrong user or password.")),
+    }
+    // The follower of a replicated server passes a login that it refuses on to the leader.
+    let login = server.acl.authenticate(&user, &password).map_err(|_| {
+        Refusal::forbidden("Only the leader has this user and password. Use the leader's console.")
+    })?;
+    admit(&server.config, &browser, &login)?;
+    let token = random_id().map_err(Refusal::unavailable)?;
+    server
+        .diagnostics
+        .event_log()
+        .console_login(&String::from_utf8_lossy(&user), browser.ends.peer);
+    let credentials = Credentials { user, password: PasswordDigest::of(&password) };
+    console.sessions.lock().begin(token.clone(), credentials, clock::monotonic());
+    Ok(Json(json!({ "token": token })))
+}
+
+pub async fn log_out(
+    State(console): State<Arc<Console>>,
+    Extension(browser): Extension<Browser>,
+) -> Json {
+    if let Some(token) = &browser.token {
+        console.sessions.lock().end(token);
+    }
+    Json(json!({}))
+}

@@ -1,0 +1,143 @@
+//! `/api/history` and `/api/events`: the measurements and events of all nodes.
+//!
+//! This node keeps a copy of the series of each other node, and asks only for what is new. It asks
+//! only while a browser does. The copy of an unreachable node stays.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_node::{Clustered, Member, NodeError, tasks};
+use aryavarth_replication::Timeout;
+use aryavarth_topology::{NodeId, Reachability};
+use axum::extract::State;
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+
+use super::history::COLUMNS;
+use super::json::{Answer, Json, Refusal};
+use super::series::{MAX_EVENTS, Series};
+use super::{Console, events};
+
+/// How long the copies are reused. Browsers need no login, and must not keep the other nodes busy.
+const FRESH: Duration = Duration::from_secs(2);
+const TIMEOUT: Timeout = Timeout::from_secs(3);
+/// The spans of the two paths of the history, in seconds.
+const HOUR: u64 = 3600;
+const MINUTE: u64 = 60;
+
+#[derive(Default)]
+pub struct Others(Arc<Mutex<Copies>>);
+
+#[derive(Default)]
+struct Copies {
+    /// By the monotonic clock.
+    fresh_until: Duration,
+    myself: Option<NodeId>,
+    nodes: BTreeMap<NodeId, Other>,
+}
+
+#[derive(Default)]
+struct Other {
+    series: Series,
+    /// Why the series is not up to date.
+    problem: Option<&'static str>,
+}
+
+/// One node for the page. A single server has no id.
+struct Source<'s> {
+    id: Option<u64>,
+    problem: Option<&'static str>,
+    series: &'s Series,
+}
+
+pub async fn last_hour(State(console): State<Arc<Console>>) -> Answer {
+    history(&console, HOUR).await
+}
+
+pub async fn last_minute(State(console): State<Arc<Console>>) -> Answer {
+    history(&console, MINUTE).await
+}
+
+async fn history(console: &Console, span: u64) -> Answer {
+    let since = clock::wall().as_secs().saturating_sub(span);
+    let node = |it: &Source<'_>| {
+        let points = it.series.points_since(since);
+        json!({ "id": it.id, "problem": it.problem, "points": points })
+    };
+    let all = |nodes: &[Source<'_>]| {
+        let nodes: Value = nodes.iter().map(node).collect();
+        json!({ "columns": &COLUMNS[..], "nodes": nodes })
+    };
+    answer(console, all).await
+}
+
+pub async fn show_events(State(console): State<Arc<Console>>) -> Answer {
+    let all = |nodes: &[Source<'_>]| {
+        let events = nodes.iter().flat_map(|it| it.series.events.iter().map(|one| (it.id, one)));
+        let node = |it: &Source<'_>| json!({ "id": it.id, "problem": it.problem });
+        json!({
+            "events": events::merge(events, MAX_EVENTS),
+            "nodes": nodes.iter().map(node).collect::<Value>(),
+        })
+    };
+    answer(&console, all).await
+}
+
+/// `render` gets this node first.
+async fn answer(console: &Console, render: impl FnOnce(&[Source<'_>]) -> Value) -> Answer {
+    let cluster = console.server()?.cluster.clone();
+    let mut copies = Arc::clone(&console.others.0).lock_owned().await;
+    if let Some(cluster) = cluster.filter(|_| clock::monotonic() >= copies.fresh_until) {
+        // A task of its own holds the lock, so a browser that leaves cannot begin a second round.
+        let runtime = cluster.runtime.clone();
+        let refresh = async move {
+            copies.refresh(&cluster).await;
+            copies
+        };
+        copies = tasks::begin(&runtime, refresh).await.map_err(Refusal::unavailable)?;
+    }
+    let history = console.history.lock();
+    let own = Source { id: copies.myself.map(|it| it.0), problem: None, series: &history.series };
+    let others = copies.nodes.iter();
+    let others =
+        others.map(|(id, it)| Source { id: Some(id.0), problem: it.problem, series: &it.series });
+    Ok(Json(render(&std::iter::once(own).chain(others).collect::<Vec<_>>())))
+}
+
+impl Copies {
+    async fn refresh(&mut self, cluster: &Clustered) {
+        let view = cluster.views.newest();
+        let (Some(member), Some(topology)) = (cluster.member(), &view.topology) else { return };
+        self.myself = Some(member.id());
+        self.nodes.retain(|id, _| topology.node(*id).is_some());
+        for node in topology.nodes().filter(|node| node.id != member.id()) {
+            self.nodes.entry(node.id).or_default();
+        }
+        let asked = self.nodes.iter_mut().map(|(id, other)| {
+            let is_reachable = view.nodes.get(id).is_none_or(|it| *it == Reachability::Reachable);
+            other.refresh(member, *id, is_reachable)
+        });
+        join_all(asked.collect::<Vec<_>>()).await;
+        self.fresh_until = clock::monotonic() + FRESH;
+    }
+}
+
+impl Other {
+    async fn refresh(&mut self, member: &Member, node: NodeId, is_reachable: bool) {
+        if !is_reachable {
+            self.problem = Some("is unreachable");
+            return;
+        }
+        // The clock of the node may have been ahead.
+        let since = self.series.end().min(clock::wall().as_secs());
+        self.problem = match member.measurements(node, since, TIMEOUT).await {
+            Ok(Some(encoded)) => self.series.extend(&encoded).err().map(|_| "runs another release"),
+            Ok(None) => Some("records nothing: it is starting, or has no admin endpoint"),
+            Err(NodeError::Refused(_)) => Some("runs another release"),
+            Err(_) => Some("does not answer"),
+        };
+    }
+}

@@ -1,0 +1,259 @@
+//! The health of the server, for `/healthz` and `/readyz`.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use aryavarth::Fullness;
+use aryavarth_keyspace::Data;
+use aryavarth_node::{Clustered, LOST_MAJORITY_ADVICE, NodeError};
+use aryavarth_replication::{Group, Role, Stall};
+use aryavarth_topology::{META_GROUP, Mode};
+use aryavarth_write_path::BatchError;
+
+use super::ServerSlot;
+use crate::search::status::unfinished_start;
+use crate::server::{LogState, Server};
+
+/// Maximum number of shards that a message names.
+const MAX_NAMED: usize = 16;
+/// A stall that lasts this long also fails the liveness check, so that the server is restarted.
+const RESTART_AFTER_STALL: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// The store is being opened, or the data of a Redis is loaded.
+    Starting,
+    /// Clients are served.
+    Serving,
+    /// What was accepted is being finished.
+    Ending,
+}
+
+impl Phase {
+    pub fn word(self) -> &'static str {
+        match self {
+            Phase::Starting => "starting",
+            Phase::Serving => "serving",
+            Phase::Ending => "ending",
+        }
+    }
+}
+
+/// Why writes fail, or are not safe.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Trouble {
+    /// The disk is full. Writes resume by themselves when there is space.
+    DiskFull(String),
+    /// The store accepts no writes until it is opened again.
+    Fenced(String),
+    /// Writes succeed, but do not reach the backup.
+    Backup(String),
+    /// Writes succeed, but the last save of the RDB file or of the append-only files has failed.
+    Save(String),
+    /// A thread or the disk has stopped completing work.
+    Stalled(Stall),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Health {
+    pub phase: Phase,
+    pub trouble: Option<Trouble>,
+    /// Why the server cannot answer for all its shards or indexes, or must stop.
+    pub problem: Option<String>,
+}
+
+/// The answer of a health check, or why it fails.
+pub type Verdict = Result<&'static str, String>;
+
+impl Health {
+    pub fn of(slot: &ServerSlot) -> Health {
+        Health::with(slot, |server| {
+            server.cluster.as_deref().and_then(cluster_problem).or_else(|| unfinished_start(server))
+        })
+    }
+
+    /// Cheaper than [`Health::of`], which visits all replicas several times.
+    pub fn trouble_of(slot: &ServerSlot) -> Option<Trouble> {
+        Health::with(slot, |_| None).trouble
+    }
+
+    fn with(slot: &ServerSlot, find_problem: fn(&Server) -> Option<String>) -> Health {
+        let Some(server) = slot.0.get() else {
+            return Health { phase: Phase::Starting, trouble: None, problem: None };
+        };
+        let Some(server) = server.upgrade() else {
+            return Health { phase: Phase::Ending, trouble: None, problem: None };
+        };
+        if server.data.shutdown().is_requested() {
+            let problem = server.shutdown_reason().map(ToString::to_string);
+            return Health { phase: Phase::Ending, trouble: None, problem };
+        }
+        // This comes before all checks that take locks, because the stuck thread may hold one of them.
+        if let Some(stall) = server.watchdog.stall() {
+            let trouble = Some(Trouble::Stalled(stall));
+            return Health { phase: Phase::Serving, trouble, problem: Some(stall.to_string()) };
+        }
+        if server.loading.refuses_clients() {
+            return Health { phase: Phase::Starting, trouble: None, problem: None };
+        }
+        let problem = find_problem(&server);
+        let of_backup = || server.backups.problem(&server.config.current()).map(Trouble::Backup);
+        let of_save = || save_problem(&server).map(Trouble::Save);
+        let trouble = trouble(&server.data, &server.log).or_else(of_backup).or_else(of_save);
+        Health { phase: Phase::Serving, trouble, problem }
+    }
+
+    /// Liveness: whether writes are possible, or will be without a restart.
+    pub fn is_well(&self) -> Verdict {
+        match &self.trouble {
+            Some(Trouble::Fenced(reason)) => Err(reason.clone()),
+            Some(Trouble::Stalled(stall)) if stall.duration >= RESTART_AFTER_STALL => {
+                Err(stall.to_string())
+            }
+            Some(Trouble::Stalled(_)) => Ok("stalled; see /readyz"),
+            // A restart would not help, and clients are served.
+            Some(Trouble::Backup(_)) => Ok("serving; backup failing or stale"),
+            Some(Trouble::Save(_)) => Ok("serving; save failing"),
+            _ => Ok(self.phase.word()),
+        }
+    }
+
+    /// Readiness: whether clients should connect.
+    pub fn is_ready(&self) -> Verdict {
+        let is_full = matches!(self.trouble, Some(Trouble::DiskFull(_)));
+        match (self.phase, &self.problem) {
+            (_, Some(reason)) if is_full => Err(format!("disk full: {reason}")),
+            (_, Some(reason)) => Err(reason.clone()),
+            (Phase::Serving, None) if is_full => Ok("serving; disk full: only reads and deletes"),
+            (Phase::Serving, None) => self.is_well(),
+            (phase, None) => Err(phase.word().to_owned()),
+        }
+    }
+}
+
+/// Why clients should not use this node: it has no cluster, some of its replicas have stopped or
+/// have no leader, or it has yet to catch up.
+pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
+    let view = cluster.views.newest();
+    if cluster.awaits_init() {
+        return Some(NodeError::AwaitsInit.to_string());
+    }
+    if view.for_clients().is_none() {
+        return Some("node belongs to no cluster yet".to_owned());
+    }
+    let mode = view.topology.as_ref().map_or(Mode::Sharded, |topology| topology.mode());
+    let replicas = |count: usize| mode.choose(format!("{count} replicas"), "replica".to_owned());
+    let is_stopped = |group: &Group| group.leadership().borrow().role == Role::Stopped;
+    let stopped = cluster.shards.groups().filter(|(_, group)| is_stopped(group)).count();
+    if stopped > 0 {
+        let member = cluster.member();
+        return Some(match member.is_some_and(|member| member.is_disk_full()) {
+            true => format!("{} stopped; free space on its disk", replicas(stopped)),
+            false => format!("{} stopped; see the log of this node", replicas(stopped)),
+        });
+    }
+    let leaderless: Vec<String> = cluster
+        .shards
+        .groups()
+        // Clients notice neither an election in the meta group, nor a cut link to its leader.
+        .filter(|(shard, _)| *shard != META_GROUP || !view.may_be_led(META_GROUP))
+        .filter(|(_, group)| !cluster.is_led(group))
+        .map(|(shard, _)| shard.to_string())
+        .collect();
+    let behind = cluster.member().map_or(0, |member| member.replicas_behind());
+    let are_few = leaderless.len() <= MAX_NAMED;
+    let has_majorities = cluster.shards.groups().all(|(shard, _)| view.may_be_led(shard));
+    let is_misconfigured = view.summary.unreachable.iter().any(|it| it.cause.is_misconfiguration());
+    let advice = match (has_majorities, is_misconfigured) {
+        (true, _) => String::new(),
+        (false, true) => ": other nodes refuse connections; see `aryavarth cluster status`".into(),
+        (false, false) => format!(": {LOST_MAJORITY_ADVICE}"),
+    };
+    match leaderless.len() {
+        0 if behind > 0 => {
+            Some(format!("{} {} yet to catch up", replicas(behind), mode.choose("have", "has")))
+        }
+        0 if cluster.is_behind_others() => {
+            let what = mode.choose("replicas behind their leaders", "behind the leader");
+            Some(format!("{what}; see `aryavarth cluster status`"))
+        }
+        0 => {
+            let mut shards = cluster.shards.groups().filter(|(shard, _)| *shard != META_GROUP);
+            let (shard, _) = shards.find(|(_, group)| cluster.is_cut_off_from_leader(group))?;
+            let leader = mode.choose(format!("leader of shard {shard}"), "leader".to_owned());
+            Some(format!("{leader} unreachable from this node"))
+        }
+        _ if mode == Mode::Replicated => Some(format!("no leader{advice}")),
+        _ if are_few => Some(format!("no leader of shards {}{advice}", leaderless.join(" "))),
+        number => Some(format!("no leader of {number} shards{advice}")),
+    }
+}
+
+/// Returns why the RDB file or the append-only files were not written, if their last save failed.
+pub(super) fn save_problem(server: &Server) -> Option<String> {
+    let of_rewrite = || {
+        let text = "save failing: append-only files not written; the log has the cause";
+        server.primary.rewrites.status().has_failed.then(|| text.to_owned())
+    };
+    server.checkpoints.failure().map(|why| format!("save failing: {why}")).or_else(of_rewrite)
+}
+
+pub fn trouble(data: &Data, log: &LogState) -> Option<Trouble> {
+    let member = data.cluster().and_then(Clustered::member);
+    if member.is_some_and(|member| member.is_disk_full()) {
+        return Some(Trouble::DiskFull(BatchError::DiskFull.to_string()));
+    }
+    if data.disk_space().is_ok_and(|space| space.fullness >= Fullness::Full) {
+        return Some(Trouble::DiskFull(BatchError::DiskFull.to_string()));
+    }
+    match data.write_trouble() {
+        Some(BatchError::DiskFull) => {
+            return Some(Trouble::DiskFull(BatchError::DiskFull.to_string()));
+        }
+        Some(error) => return Some(Trouble::Fenced(error.to_string())),
+        None => {}
+    }
+    // If no write waits for syncs, only the next write would report the failure.
+    let failed = log.metrics.failed_syncs.load(Ordering::Relaxed);
+    (failed > 0)
+        .then(|| Trouble::Fenced(BatchError::Fenced("a sync failed".to_owned()).to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn health(phase: Phase, trouble: Option<Trouble>) -> (bool, bool) {
+        let health = Health { phase, trouble, problem: None };
+        (health.is_well().is_ok(), health.is_ready().is_ok())
+    }
+
+    #[test]
+    fn what_ails_a_server_decides_who_hears_of_it() {
+        let full = || Some(Trouble::DiskFull("full".to_owned()));
+        let fenced = || Some(Trouble::Fenced("fenced".to_owned()));
+        assert_eq!(health(Phase::Starting, None), (true, false));
+        assert_eq!(health(Phase::Serving, None), (true, true));
+        assert_eq!(health(Phase::Serving, full()), (true, true));
+        assert_eq!(health(Phase::Serving, fenced()), (false, false));
+        assert_eq!(health(Phase::Ending, None), (true, false));
+        let problem = Some("alone".to_owned());
+        let lonely = Health { phase: Phase::Serving, trouble: None, problem: problem.clone() };
+        assert!(lonely.is_well().is_ok());
+        assert_eq!(lonely.is_ready(), Err("alone".to_owned()));
+        let full = Health { phase: Phase::Serving, trouble: full(), problem };
+        assert_eq!(full.is_ready(), Err("disk full: alone".to_owned()));
+        let full = Health { problem: None, ..full };
+        assert_eq!(full.is_ready(), Ok("serving; disk full: only reads and deletes"));
+    }
+
+    #[test]
+    fn only_a_lasting_stall_asks_for_a_restart() {
+        let is_well = |seconds| {
+            let activity = aryavarth_replication::Activity::Worker;
+            let stall = Stall { activity, duration: Duration::from_secs(seconds) };
+            health(Phase::Serving, Some(Trouble::Stalled(stall))).0
+        };
+        assert!(is_well(59) && !is_well(60));
+    }
+}

@@ -1,0 +1,68 @@
+//! The id of the history that this store writes to, and the generation of its writer.
+//!
+//! Both are part of the data. So a store that starts empty has a new id, and one that was rolled back has
+//! an older generation than its backups.
+//!
+//! | | id | generation |
+//! |---|---|---|
+//! | single server | random, in the store | in the store; rises with each part of the log |
+//! | cluster | that of the cluster, or a setting of the topology | the term of the shard's leader |
+
+use std::fmt::Display;
+
+use aryavarth::WriteBatch;
+use aryavarth_backup::{Error, Result};
+use aryavarth_keyspace::Data;
+use aryavarth_node::reserved::BACKUP_HISTORY_SETTING as SETTING;
+use aryavarth_topology::CHANGES;
+
+use crate::topology_settings;
+
+/// The key in the keyspace of changes. Its value is `ID GENERATION`.
+const KEY: &[u8] = b"\0aryavarth\0backup-history";
+
+fn new_id() -> Result<String> {
+    Ok(format!("{:016x}", getrandom::u64().map_err(failed)?))
+}
+
+/// The id, if there is one yet.
+pub(super) fn current(data: &Data) -> Result<Option<String>> {
+    let Some(cluster) = data.cluster() else { return Ok(stored(data)?.map(|(id, _)| id)) };
+    let own = || Some(format!("{:016x}", cluster.views.newest().topology.as_ref()?.cluster().0));
+    Ok(topology_settings::get(cluster, SETTING).or_else(own))
+}
+
+/// Begins a new history, unless another leader has replaced `old` already.
+pub(super) fn replace(data: &Data, old: Option<&str>) -> Result<()> {
+    let Some(cluster) = data.cluster() else { return store(data, &new_id()?, 0) };
+    let setting = topology_settings::get(cluster, SETTING);
+    if old.is_none() || current(data)?.as_deref() != old {
+        return Ok(());
+    }
+    topology_settings::replace(cluster, SETTING, setting, Some(new_id()?)).map_err(failed)
+}
+
+/// The generation that a single server uses next.
+pub(super) fn next_generation(data: &Data) -> Result<u64> {
+    Ok(stored(data)?.map_or(0, |(_, generation)| generation) + 1)
+}
+
+/// Makes the id and the generation of a single server durable.
+pub(super) fn store(data: &Data, id: &str, generation: u64) -> Result<()> {
+    let mut batch = WriteBatch::new();
+    batch.in_keyspace(CHANGES.number).set(KEY, format!("{id} {generation}"));
+    data.commit_bookkeeping(batch).map_err(failed)?;
+    data.sync().map_err(failed)
+}
+
+fn stored(data: &Data) -> Result<Option<(String, u64)>> {
+    let value = data.change_stream().map_or(Ok(None), |it| it.keyspace().get(KEY));
+    Ok(value.map_err(failed)?.and_then(|value| {
+        let (id, generation) = str::from_utf8(&value).ok()?.split_once(' ')?;
+        Some((id.to_owned(), generation.parse().ok()?))
+    }))
+}
+
+fn failed(error: impl Display) -> Error {
+    Error::Server(format!("cannot record the history of backups: {error}"))
+}

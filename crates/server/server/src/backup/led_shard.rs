@@ -1,0 +1,189 @@
+//! Reads the keys and the changes of a shard for its backup, during one leadership.
+
+use std::fmt::Display;
+use std::io;
+use std::time::Duration;
+
+use aryavarth::Term;
+use aryavarth_backup::{Copied, Entry, Error, Mark, Pieces, Read, Result, Shard, Slots};
+use aryavarth_keyspace::changes::{Change, Page, Position, Query, ReadError, Start};
+use aryavarth_resp::Command;
+use aryavarth_topology::{Database, ShardId, group_name, log_group};
+use aryavarth_types::catalog;
+use aryavarth_write_path::{QueueId, QueueIds};
+
+use super::{history, settings_of_data};
+use crate::consumers;
+use crate::rdb_files::{Basis, Dump, has_snapshot_ended};
+use crate::server::Server;
+
+/// Maximum number of changes that are read at once.
+const PAGE: usize = 10_000;
+/// Delay before retrying while another writer has the shard's queue.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
+
+pub(super) struct LedShard<'s> {
+    pub server: &'s Server,
+    pub id: ShardId,
+    /// `None` on a single server.
+    pub term: Option<Term>,
+    /// `None` if the store has no history yet, or cannot be read.
+    pub history: Option<String>,
+}
+
+impl<'s> LedShard<'s> {
+    /// The shards that this server leads now. None while data is being replaced.
+    pub fn all(server: &'s Server) -> Vec<LedShard<'s>> {
+        if server.loading.is_active() {
+            return Vec::new();
+        }
+        let history = history::current(&server.data).ok().flatten();
+        let Some(cluster) = &server.cluster else {
+            return vec![LedShard { server, id: ShardId(1), term: None, history }];
+        };
+        let led = |id| {
+            let term = Some(cluster.shards.of(id).lease()?.term);
+            Some(LedShard { server, id, term, history: history.clone() })
+        };
+        cluster
+            .shards
+            .slots()
+            .map()
+            .into_iter()
+            .flat_map(|map| map.shards())
+            .filter_map(led)
+            .collect()
+    }
+
+    /// Fails if the leadership or the history has ended. A follower may lack changes.
+    pub fn check(&self) -> Result<()> {
+        if history::current(&self.server.data)? != self.history {
+            return Err(self.failed("a new history has begun"));
+        }
+        let lease =
+            self.server.cluster.as_deref().and_then(|cluster| cluster.shards.of(self.id).lease());
+        match lease.map(|lease| lease.term) == self.term {
+            true => Ok(()),
+            false => Err(self.failed("leadership changed")),
+        }
+    }
+
+    fn slots(&self) -> Result<Slots> {
+        let Some(cluster) = &self.server.cluster else { return Ok(Slots::ALL) };
+        let slots = cluster.shards.slots().map().and_then(|map| map.slots_of(self.id));
+        let slots = slots.ok_or_else(|| self.failed("slots unknown"))?;
+        Ok(Slots { first: *slots.start(), last: *slots.end() })
+    }
+
+    fn page(&self, start: Start) -> std::result::Result<Option<Page>, ReadError> {
+        let query = Query { shard: self.id, start, prefix: Vec::new(), count: PAGE };
+        self.server.data.change_stream().map_or(Ok(None), |stream| stream.read(&query))
+    }
+
+    /// After a power failure, the backup must not have changes that the store has lost.
+    fn make_durable(&self) -> Result<()> {
+        if self.server.cluster.is_none() {
+            self.server.data.sync().map_err(|error| self.failed(error))?;
+        }
+        self.check()
+    }
+
+    /// `None` if the snapshot has exceeded a limit.
+    fn copy_on(&self, basis: Basis, pieces: &mut Pieces<'_>) -> Result<Option<Copied>> {
+        let slots = self.mark()?.slots;
+        let observe = || (self.page(Start::Newest), self.server.data.time_of_day().0);
+        let queue = QueueIds::only(QueueId::of(self.id));
+        let taken = Dump::begin_on(self.server, queue, basis, observe);
+        let (dump, (page, time)) = taken.map_err(|error| self.failed(error))?;
+        let page = page.map_err(|error| self.failed(error))?;
+        let position = page.ok_or_else(|| self.failed("change stream interrupted"))?.position;
+        if self.mark()?.slots != slots {
+            return Err(self.failed("it was split"));
+        }
+        self.make_durable()?;
+        pieces.add(0, catalog::replacing_command(&dump.catalog).packed())?;
+        let mut add =
+            |database: Database, command: Command| match self.server.data.shutdown().is_closing() {
+                true => Err(io::Error::other("the server stops")),
+                false => pieces.add(database.0, command.packed()).map_err(io::Error::other),
+            };
+        let keys = match dump.commands(slots.first..=slots.last, &mut add) {
+            Err(error) if has_snapshot_ended(&error) => return Ok(None),
+            keys => keys.map_err(|error| error.downcast().unwrap_or_else(|it| self.failed(it)))?,
+        };
+        // The replica may have been removed meanwhile.
+        self.check()?;
+        log_group!(INFO, self.id, keys, %position, "keys copied for a full backup");
+        Ok(Some(Copied { position, time, slots, settings: settings_of_data(&self.server.config) }))
+    }
+
+    fn failed(&self, error: impl Display) -> Error {
+        Error::Server(format!("cannot read {}: {error}", group_name(self.id)))
+    }
+}
+
+impl Shard for LedShard<'_> {
+    fn number(&self) -> u16 {
+        self.id.0
+    }
+
+    /// Commits an empty batch. All earlier batches, and any earlier split, are applied before it.
+    fn mark(&self) -> Result<Mark> {
+        let time = self.server.data.time_of_day().0.saturating_sub(1);
+        while !consumers::begin_stream(&self.server.data, self.id)
+            .map_err(|error| self.failed(error))?
+        {
+            if self.server.data.shutdown().is_requested_within(RETRY_DELAY) {
+                return Err(self.failed("the server stops"));
+            }
+        }
+        let slots = self.slots()?;
+        self.check().map(|()| Mark { time, slots })
+    }
+
+    fn read(&self, after: Position) -> Result<Read> {
+        let page = self.page(Start::After(after));
+        self.make_durable()?;
+        let changes = match page {
+            Ok(page) => page.ok_or_else(|| self.failed("change stream interrupted"))?.changes,
+            Err(ReadError::Lost { resumes_after, .. }) => return Ok(Read::Lost { resumes_after }),
+            Err(error) => return Err(self.failed(error)),
+        };
+        // `CHANGED` stands for a write that was too long to record. A load becomes a gap too, so that
+        // no moment within it can be restored.
+        let is_gap = |change: &&Change| change.is_of_load || change.command.args().is(0, "CHANGED");
+        let recorded = changes.iter().take_while(|change| !is_gap(change));
+        let entries: Vec<Entry> = recorded
+            .map(|change| Entry {
+                position: change.position,
+                batch_end: change.batch.number,
+                database: change.database.0,
+                command: change
+                    .command
+                    .args()
+                    .iter()
+                    .fold(Command::default(), Command::arg)
+                    .packed(),
+            })
+            .collect();
+        Ok(match changes.iter().take_while(is_gap).last() {
+            Some(unrecorded) => Read::Lost { resumes_after: unrecorded.position },
+            None => Read::Changes(entries),
+        })
+    }
+
+    fn functions(&self) -> Result<Vec<u8>> {
+        let current = self.server.catalog.current(&self.server.data);
+        let entries = current.map_err(|error| self.failed(error))?.usable_entries();
+        Ok(catalog::replacing_command(&entries).packed())
+    }
+
+    fn copy(&self, pieces: &mut Pieces<'_>) -> Result<Copied> {
+        if let Some(copied) = self.copy_on(Basis::Snapshot, pieces)? {
+            return Ok(copied);
+        }
+        log_group!(WARN, self.id, "snapshot ended; the full backup reads a copy of the store");
+        pieces.restart();
+        self.copy_on(Basis::Copy, pieces)?.ok_or_else(|| self.failed("its snapshot ended"))
+    }
+}

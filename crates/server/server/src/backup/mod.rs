@@ -1,0 +1,151 @@
+//! Backups to object storage. The leader of each shard writes them; the crate `backup` has their layout.
+//!
+//! ```text
+//!  aryavarth-backup   change stream ─▶ parts of the log      three times in each `backup-lag`
+//!  aryavarth-full     snapshot ─▶ a full backup              when it is due, or after a gap; removes old objects
+//! ```
+//!
+//! There are two threads, so that a long full backup does not delay the log. No client waits for either.
+//! `shard_dump` serves `aryavarth backup`, which writes the same format.
+
+mod history;
+mod led_shard;
+pub(crate) mod shard_dump;
+mod shipping;
+pub(crate) mod state;
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock, Weak};
+use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
+
+use aryavarth_backup::{Archive, Error, History, Result, Schedule, upkeep};
+use aryavarth_base::clock;
+use aryavarth_object_storage::ObjectStorage;
+use aryavarth_settings::{Config, LiveConfig};
+
+use self::led_shard::LedShard;
+use self::shipping::write_logs;
+use crate::server::Server;
+
+/// The settings that a restore needs to accept all keys.
+pub(crate) const SETTINGS_OF_DATA: [&str; 3] =
+    ["databases", "max-key-length", "script-memory-limit"];
+/// Interval at which the threads look for new work.
+const TICK: Duration = Duration::from_millis(100);
+/// How long requests may delay a graceful shutdown.
+const GRACE: Duration = Duration::from_secs(5);
+/// Maximum time between two checks of a shard's full backups, in milliseconds.
+const CHECK_INTERVAL: u64 = 3_600_000;
+
+/// Where the backups of this server go.
+pub(crate) struct Destination {
+    archive: Archive,
+    server: Arc<OnceLock<Weak<Server>>>,
+    /// Time between two parts of a log.
+    interval: Duration,
+    schedule: Schedule,
+}
+
+impl Destination {
+    /// `None` without `backup-to`. Sends no request, so a server starts while the storage is unreachable.
+    pub fn open(config: &Config) -> Result<Option<Destination>> {
+        let Some(url) = config.backup_to.reveal() else { return Ok(None) };
+        let server = Arc::<OnceLock<Weak<Server>>>::default();
+        let (known, ending_since) = (Arc::clone(&server), OnceLock::new());
+        let is_cancelled = move || {
+            known
+                .get()
+                .and_then(Weak::upgrade)
+                .is_some_and(|server| server.data.shutdown().is_requested())
+                && clock::monotonic() >= *ending_since.get_or_init(clock::monotonic) + GRACE
+        };
+        Ok(Some(Destination {
+            archive: Archive::new(ObjectStorage::open(url, is_cancelled)?),
+            server,
+            interval: config.backup_lag.0 / 3,
+            schedule: Schedule { every: config.backup_every.0, keep: config.backup_keep.0 },
+        }))
+    }
+
+    /// Starts the threads. They end with the server.
+    pub fn start(self, server: &Arc<Server>) -> std::io::Result<[JoinHandle<()>; 2]> {
+        self.server.get_or_init(|| Arc::downgrade(server));
+        let destination = server.backups.destination.get_or_init(|| Arc::new(self));
+        let spawn = |name: &str, run: fn(&Destination, &Server)| {
+            let (destination, server) = (Arc::clone(destination), Arc::clone(server));
+            Builder::new().name(name.to_owned()).spawn(move || run(&destination, &server))
+        };
+        Ok([spawn("aryavarth-backup", write_logs)?, spawn("aryavarth-full", write_fulls)?])
+    }
+
+    /// The id of this store's history, and all histories in the storage. Blocks.
+    pub fn histories(&self) -> Result<(Option<String>, Vec<History>)> {
+        let server = self.server.get().and_then(Weak::upgrade);
+        let own = server.map(|server| history::current(&server.data)).transpose()?.flatten();
+        Ok((own, self.archive.histories()?))
+    }
+}
+
+fn now() -> u64 {
+    clock::unix_millis()
+}
+
+/// The values of [`SETTINGS_OF_DATA`], one in each line.
+pub(crate) fn settings_of_data(config: &LiveConfig) -> String {
+    let config = config.current();
+    let values =
+        [u64::from(config.databases), config.max_key_length.0, config.script_memory_limit.0];
+    SETTINGS_OF_DATA.iter().zip(values).map(|(name, value)| format!("{name} {value}\n")).collect()
+}
+
+fn write_fulls(destination: &Destination, server: &Server) {
+    let mut pause = TICK;
+    while !server.data.shutdown().is_requested_within(pause) {
+        let began = clock::monotonic();
+        let outcome = check_due_shards(destination, server);
+        *server.backups.full_error.lock() = outcome.as_ref().err().map(Error::to_string);
+        pause = match outcome {
+            Ok(()) => TICK,
+            Err(_) if server.data.shutdown().is_requested() => return,
+            Err(error) => {
+                tracing::warn!(%error, "full backup failed");
+                server.backups.failures.fetch_add(1, Ordering::Relaxed);
+                // A backup that fails at its end must not keep the disk busy.
+                destination.interval.max(clock::monotonic().saturating_sub(began))
+            }
+        };
+    }
+}
+
+/// Returns the last error. One shard's failure does not stop the others.
+fn check_due_shards(destination: &Destination, server: &Server) -> Result<()> {
+    let round_if_due = |shard: &LedShard<'_>| {
+        let shards = server.backups.shards.lock();
+        let progress = shards.get(&shard.id).filter(|it| it.history == shard.history)?;
+        progress.check_at.filter(|at| *at <= now()).map(|_| progress.round)
+    };
+    let led = LedShard::all(server).into_iter();
+    let due: Vec<_> = led.filter_map(|shard| Some((round_if_due(&shard)?, shard))).collect();
+    let Some(history) = due.first().and_then(|(_, shard)| shard.history.as_ref()) else {
+        return Ok(());
+    };
+    let archive = destination.archive.history(history);
+    let (catalog, mut outcome) = (archive.catalog()?, Ok::<(), Error>(()));
+    for (round, shard) in due.iter().filter(|(_, shard)| shard.check().is_ok()) {
+        match upkeep(&archive, &catalog, shard, destination.schedule, now()) {
+            Ok(full) => {
+                let mut shards = server.backups.shards.lock();
+                let Some(progress) = shards.get_mut(&shard.id).filter(|it| it.round == *round)
+                else {
+                    continue;
+                };
+                let next_full = full.time + destination.schedule.every.as_millis() as u64;
+                (progress.has_full, progress.check_at) =
+                    (true, Some(next_full.min(now() + CHECK_INTERVAL)));
+            }
+            Err(error) => outcome = Err(error),
+        }
+    }
+    outcome
+}

@@ -1,0 +1,158 @@
+//! The thread that writes the logs of the shards that this server leads.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use aryavarth::Term;
+use aryavarth_backup::{Archive, Error, Log, Result, Shipped, Writer};
+use aryavarth_base::clock;
+use aryavarth_node::{Authority, Clustered};
+use aryavarth_topology::{ShardId, log_group};
+
+use super::led_shard::LedShard;
+use super::{Destination, TICK, history, now};
+use crate::backup::state::{BackupProgress, ShardProgress};
+use crate::server::Server;
+
+/// The log of a shard during one leadership and one history.
+#[derive(Default)]
+struct Shipping {
+    term: Option<Term>,
+    history: Option<String>,
+    /// This process and its first generation, once it has tried to write.
+    writer: Option<Writer>,
+    /// `None` at first, and after a failure.
+    log: Option<Log>,
+    /// When the next part is due, by the monotonic clock.
+    due: Duration,
+    is_failing: bool,
+}
+
+pub(super) fn write_logs(destination: &Destination, server: &Server) {
+    let (mut logs, mut round) = (BTreeMap::<ShardId, Shipping>::new(), 0);
+    let mut known_catalog = None;
+    loop {
+        let is_last = server.data.shutdown().is_requested_within(TICK);
+        // In a cluster, the next leaders continue.
+        if is_last && server.cluster.is_some() {
+            return;
+        }
+        forget_lost_shards(&server.backups, server.cluster.as_deref());
+        // Functions get the time of the part that they are written with, so that one is due at once.
+        let catalog = server.catalog.current(&server.data).ok();
+        if catalog.as_ref().map(Arc::as_ptr) != known_catalog.as_ref().map(Arc::as_ptr) {
+            logs.entry(ShardId(1)).or_default().due = Duration::ZERO;
+        }
+        known_catalog = catalog;
+        for shard in LedShard::all(server) {
+            let shipping = logs.entry(shard.id).or_default();
+            if (shipping.term, &shipping.history) != (shard.term, &shard.history) {
+                let history = shard.history.clone();
+                *shipping = Shipping { term: shard.term, history, ..Shipping::default() };
+            }
+            if is_last || clock::monotonic() >= shipping.due {
+                shipping.due = clock::monotonic() + destination.interval;
+                round += 1;
+                shipping.run_round(&destination.archive, &shard, round);
+            }
+        }
+        if let Some(member) = server.cluster.as_deref().and_then(|cluster| cluster.member()) {
+            member.report_backup_problem(server.backups.problem(&server.config.current()));
+        }
+        if is_last {
+            return;
+        }
+    }
+}
+
+/// Forgets the shards that other nodes lead. Those without a leader still count for the age of the backup.
+fn forget_lost_shards(backups: &BackupProgress, cluster: Option<&Clustered>) {
+    let Some(cluster) = cluster else { return };
+    let is_kept =
+        |id| matches!(cluster.shards.of(id).authority(), Authority::Leads(_) | Authority::Unsure);
+    backups.shards.lock().retain(|id, _| is_kept(*id));
+}
+
+impl Shipping {
+    /// Writes the new changes, and updates the shard's progress. Logs only the first of consecutive failures.
+    fn run_round(&mut self, root: &Archive, shard: &LedShard<'_>, round: u64) {
+        let backups = &shard.server.backups;
+        backups.shards.lock().entry(shard.id).or_insert_with(|| ShardProgress::since(now()));
+        let continues = self.log.is_some();
+        let shipped = self.ship_or_leave_history(root, shard);
+        match (&shipped, std::mem::replace(&mut self.is_failing, shipped.is_err())) {
+            (Err(error), false) => {
+                log_group!(WARN, shard.id, %error, "backup of the log failed")
+            }
+            (Ok(_), true) => log_group!(INFO, shard.id, "backup of the log continues"),
+            _ => {}
+        }
+        backups.failures.fetch_add(shipped.is_err().into(), Ordering::Relaxed);
+        let mut shards = backups.shards.lock();
+        let Some(progress) = shards.get_mut(&shard.id) else { return };
+        progress.error = shipped.as_ref().err().map(Error::to_string);
+        if progress.history != shard.history || matches!(shipped, Ok(None)) {
+            (progress.history, progress.check_at) = (shard.history.clone(), None);
+        }
+        let shipped = shipped.ok().flatten();
+        match shipped {
+            Some(Shipped { until, needs_full: false })
+                if continues && progress.check_at.is_some() =>
+            {
+                progress.safe_until = if progress.has_full { until } else { progress.safe_until };
+            }
+            // After a failure, too: the check may find old objects that fill the bucket.
+            _ => (progress.has_full, progress.round) = (false, round),
+        }
+        if progress.round == round && (shipped.is_some() || progress.check_at.is_some()) {
+            progress.check_at = Some(0);
+        }
+    }
+
+    /// `None` if the store has begun a new history instead.
+    fn ship_or_leave_history(
+        &mut self,
+        root: &Archive,
+        shard: &LedShard<'_>,
+    ) -> Result<Option<Shipped>> {
+        // A failure to read the id must not look like a missing one.
+        shard.check()?;
+        if let Some(id) = &shard.history {
+            match self.ship(&root.history(id), shard, id) {
+                Err(error @ Error::Diverged(_)) => {
+                    // A former leader finds the writes of its successor.
+                    shard.check()?;
+                    tracing::warn!(old = id, %error, "backups continue in a new history");
+                }
+                shipped => return shipped.map(Some),
+            }
+        }
+        history::replace(&shard.server.data, shard.history.as_deref()).map(|()| None)
+    }
+
+    fn ship(&mut self, archive: &Archive, shard: &LedShard<'_>, id: &str) -> Result<Shipped> {
+        let (log, number) = (self.log.take(), shard.id.0);
+        let generation = match shard.term {
+            Some(term) => term.0,
+            None => history::next_generation(&shard.server.data)?,
+        };
+        let first = *self.writer.get_or_insert(Writer { generation, process: fastrand::u64(..) });
+        archive.check_writer(number, first)?;
+        let is_new = log.is_none();
+        let mut log = log.map_or_else(|| Log::resume(archive, number), Ok)?;
+        let shipped = log.ship(archive, shard)?;
+        if shard.term.is_none() {
+            history::store(&shard.server.data, id, generation)?;
+        }
+        if shard.term.is_none() || is_new {
+            archive.set_writer(number, Writer { generation, ..first })?;
+        }
+        if is_new {
+            log_group!(INFO, shard.id, history = id, "backup of the log started");
+        }
+        self.log = Some(log);
+        Ok(shipped)
+    }
+}

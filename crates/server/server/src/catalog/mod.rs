@@ -1,0 +1,163 @@
+//! The catalog: the libraries of functions and the definitions of search indexes.
+//!
+//! A [`Catalog`] is a value. A change edits a copy, and `store` commits that copy as a whole. The
+//! stored form is in `aryavarth_types::catalog`.
+
+mod store;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use aryavarth_indexer::{Definition, command_error};
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_resp::Args;
+use aryavarth_settings::LiveConfig;
+use aryavarth_types::catalog::{Entry, IfExists, IndexEntry, MAX_BYTES, decode, encode};
+
+pub(crate) use self::store::{CatalogLock, CatalogStore, check_cluster_size};
+use crate::scripting::functions::{Libraries, Origin};
+
+/// Each write is compared with the prefixes of all indexes.
+const MAX_INDEXES: usize = 512;
+/// More than the bytes of any valid definition with its aliases.
+const LONGEST_INDEX: usize = 1 << 20;
+const TOO_MANY_INDEXES: CommandError =
+    CommandError::limit("ERR the limit of 512 indexes and aliases is exceeded");
+/// Maximum length of all definitions. Each node keeps them parsed, in up to 60 times as much memory.
+const MAX_DEFINITION_BYTES: usize = 2 << 20;
+const LONG_DEFINITIONS: CommandError =
+    CommandError::limit("ERR the limit of 2 MiB for the definitions of all indexes is exceeded");
+pub(crate) const INDEX_EXISTS: CommandError = CommandError::text("Index already exists");
+const TOO_LARGE: CommandError = CommandError::text(
+    "ERR the limit of 256 MiB of functions and definitions of indexes is exceeded",
+);
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Catalog {
+    pub libraries: Libraries,
+    pub indexes: BTreeMap<Vec<u8>, Arc<Definition>>,
+}
+
+impl Catalog {
+    /// Reads the stored form. Libraries that cannot be loaded stay stored, but have no functions.
+    ///
+    /// # Errors
+    /// If the bytes are corrupt.
+    pub fn of_stored(config: &LiveConfig, stored: &[u8]) -> Result<Catalog, CommandError> {
+        let entries = decode(stored).map_err(CommandError::because)?;
+        Ok(Catalog::default().successor(config, entries))
+    }
+
+    /// Whether some of the entries are libraries that this catalog has not loaded.
+    fn lacks_libraries(&self, entries: &[Entry]) -> bool {
+        let known = self.libraries.by_code();
+        entries.iter().any(|it| matches!(it, Entry::Library(code) if !known.contains_key(&**code)))
+    }
+
+    /// The catalog of these stored entries. Loads only the libraries that this one lacks.
+    fn successor(&self, config: &LiveConfig, entries: Vec<Entry>) -> Catalog {
+        let (mut catalog, known) = (Catalog::default(), self.libraries.by_code());
+        for entry in entries {
+            if let Entry::Library(code) = &entry
+                && let Some(loaded) = known.get(&**code)
+            {
+                catalog.libraries.reuse(loaded);
+                continue;
+            }
+            let Err(error) = catalog.add(config, &entry, IfExists::Replace, Origin::Stored) else {
+                continue;
+            };
+            let name = entry.name().escape_ascii();
+            tracing::error!(%error, %name, "a library or an index cannot be loaded");
+            if let Entry::Library(code) = &entry {
+                catalog.libraries.keep_unloaded(code);
+            }
+        }
+        catalog
+    }
+
+    /// # Errors
+    /// If the catalog is too large.
+    pub fn to_stored(&self) -> Result<Vec<u8>, CommandError> {
+        let mut entries = self.usable_entries();
+        entries.extend(self.libraries.unloaded_entries());
+        check_size(entries.iter())?;
+        Ok(encode(&entries))
+    }
+
+    /// All entries but the libraries that could not be loaded.
+    pub fn usable_entries(&self) -> Vec<Entry> {
+        let indexes = self.indexes.values().map(|it| Entry::Index(it.to_entry()));
+        self.libraries.loaded_entries().chain(indexes).collect()
+    }
+
+    /// # Errors
+    /// If the entry is invalid, or a name is taken.
+    pub fn add(
+        &mut self,
+        config: &LiveConfig,
+        entry: &Entry,
+        if_exists: IfExists,
+        origin: Origin,
+    ) -> CommandResult {
+        match entry {
+            Entry::Library(code) => self.libraries.add(config, code, if_exists, origin),
+            Entry::Index(index) => {
+                let mut definition = Definition::of_entry(index).map_err(command_error)?;
+                match (self.indexes.get(&definition.name), if_exists) {
+                    (None, _) | (_, IfExists::Replace) => {}
+                    (Some(known), _) if known.id != definition.id => return Err(INDEX_EXISTS),
+                    (Some(known), _) => definition.aliases.extend(known.aliases.iter().cloned()),
+                }
+                self.add_index(definition)
+            }
+        }
+    }
+
+    /// The index with this name or alias.
+    pub fn find_index(&self, name: &[u8]) -> Option<&Arc<Definition>> {
+        self.indexes
+            .get(name)
+            .or_else(|| self.indexes.values().find(|it| it.aliases.contains(name)))
+    }
+
+    /// Adds an index, or replaces the one with its name.
+    pub fn add_index(&mut self, definition: Definition) -> CommandResult {
+        self.indexes.insert(definition.name.clone(), Arc::new(definition));
+        self.check_indexes()
+    }
+
+    pub fn check_indexes(&self) -> CommandResult {
+        let names: usize = self.indexes.values().map(|it| 1 + it.aliases.len()).sum();
+        if names > MAX_INDEXES {
+            return Err(TOO_MANY_INDEXES);
+        }
+        let words = self.indexes.values().map(|it| it.words.args());
+        let bytes: usize = words.map(|words| words.bytes() + words.len()).sum();
+        if bytes > MAX_DEFINITION_BYTES { Err(LONG_DEFINITIONS) } else { Ok(()) }
+    }
+
+    /// The names and aliases that several indexes have.
+    pub fn ambiguous_names(&self) -> BTreeSet<&[u8]> {
+        let mut seen = BTreeSet::new();
+        let names = self.indexes.values().flat_map(|it| it.aliases.iter().chain([&it.name]));
+        names.map(Vec::as_slice).filter(|name| !seen.insert(*name)).collect()
+    }
+}
+
+/// Reads the arguments of `FT._RESTORE` after its policy.
+pub(crate) fn index_of_arguments(args: Args<'_>) -> Result<Entry, CommandError> {
+    // Before they are copied.
+    if args.len() > MAX_INDEXES + 2 {
+        Definition::check_length(args.from(MAX_INDEXES + 2)).map_err(command_error)?;
+    }
+    if args.bytes() > LONGEST_INDEX {
+        return Err(CommandError::text("ERR the definition of the index is too long"));
+    }
+    IndexEntry::of_arguments(args.iter()).map(Entry::Index).ok_or(CommandError::Syntax)
+}
+
+/// The same limit applies to each change and to a restore, so every backup can be restored.
+pub(crate) fn check_size<'e>(entries: impl Iterator<Item = &'e Entry>) -> CommandResult {
+    if entries.map(Entry::size).sum::<usize>() > MAX_BYTES { Err(TOO_LARGE) } else { Ok(()) }
+}

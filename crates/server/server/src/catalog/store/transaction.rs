@@ -1,0 +1,82 @@
+//! Commits the copy of the catalog that a transaction has changed.
+
+use std::sync::Arc;
+
+use aryavarth_keyspace::Data;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_node::Clustered;
+use aryavarth_topology::reserved::FUNCTIONS_SETTING;
+use parking_lot::MutexGuard;
+
+use super::{CatalogStore, Known, setting, setting_of};
+use crate::catalog::Catalog;
+use crate::psync::primary::state::Primary;
+use crate::topology_settings;
+
+/// Keeps the other clients of this node from changing the catalog.
+pub(crate) struct CatalogLock<'s> {
+    store: &'s CatalogStore,
+    catalog: Arc<Catalog>,
+    /// In a cluster: the setting, which is not newer than `catalog`.
+    setting: Option<String>,
+    _changing: MutexGuard<'s, ()>,
+}
+
+impl CatalogStore {
+    /// Waits for other changes. The caller must not have locked keys yet.
+    ///
+    /// # Errors
+    /// If the stored catalog cannot be read.
+    pub(crate) fn lock(&self, data: &Data) -> Result<CatalogLock<'_>, CommandError> {
+        let changing = self.changing.lock();
+        let setting = data.cluster().and_then(setting);
+        Ok(CatalogLock { store: self, catalog: self.current(data)?, setting, _changing: changing })
+    }
+}
+
+impl CatalogLock<'_> {
+    /// The catalog when the lock was taken.
+    pub fn catalog(&self) -> &Arc<Catalog> {
+        &self.catalog
+    }
+
+    /// On a single server: `commit` commits a batch that has `stored`, the stored form of `catalog`.
+    pub fn commit_in_batch(
+        self,
+        catalog: Arc<Catalog>,
+        stored: Vec<u8>,
+        commit: impl FnOnce() -> CommandResult,
+    ) -> CommandResult {
+        if let Some(known) = &mut *self.store.known.write() {
+            known.proposed = Some(Box::new(Known::new(0, Some(stored), catalog)));
+        }
+        let outcome = commit();
+        if let Some(known) = &mut *self.store.known.write()
+            && let Some(proposed) = known.proposed.take()
+            && outcome.is_ok()
+        {
+            *known = *proposed;
+        }
+        outcome
+    }
+
+    /// In a cluster: replaces the catalog by `stored`.
+    ///
+    /// # Errors
+    /// If another node has changed it meanwhile, or the meta group has no leader.
+    pub fn commit_in_topology(
+        self,
+        data: &Data,
+        primary: &Primary,
+        cluster: &Clustered,
+        stored: &[u8],
+    ) -> CommandResult {
+        let outcome = topology_settings::replace(
+            cluster,
+            FUNCTIONS_SETTING,
+            self.setting,
+            setting_of(stored)?,
+        );
+        self.store.announce(data, primary, cluster, outcome)
+    }
+}

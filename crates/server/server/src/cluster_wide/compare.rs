@@ -1,0 +1,107 @@
+//! Finds the settings and users in which nodes differ, for `CLUSTER STATUS`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use aryavarth_acl::AclStore;
+use aryavarth_node::Clustered;
+use aryavarth_settings::{Config, LiveConfig};
+use aryavarth_topology::shared::{Profile, ProfileGroup, Shared, SharedStatus, Variant};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::redacted;
+use crate::cluster_wide::SharedState;
+
+/// The digest of a profile, and the state of which it was computed.
+pub(super) struct CachedDigest {
+    config: Arc<Config>,
+    generation: u64,
+    digest: u64,
+}
+
+pub(crate) fn profile(acl: &AclStore, config: &LiveConfig) -> Profile {
+    let config = config.current();
+    let settings = config.shareable().map(|(name, value)| (name.to_owned(), value));
+    let users = acl.all().into_iter();
+    let users = users
+        .map(|user| (String::from_utf8_lossy(user.name()).into_owned(), xxh3_64(&user.line())));
+    Profile { settings: settings.collect(), users: users.collect() }
+}
+
+/// The digest of this node's profile. Each heartbeat has it, so it is computed only after a change.
+pub(crate) fn digest(shared: &SharedState, acl: &AclStore, live: &LiveConfig) -> u64 {
+    let (config, generation) = (live.current(), acl.generation());
+    let mut cached = shared.digest.lock();
+    cached.take_if(|it| !Arc::ptr_eq(&it.config, &config) || it.generation != generation);
+    let compute = || {
+        let digest = xxh3_64(&serde_json::to_vec(&profile(acl, live)).unwrap_or_default());
+        CachedDigest { config, generation, digest }
+    };
+    cached.get_or_insert_with(compute).digest
+}
+
+/// The cluster-wide entries as this node knows them, and the differences between `groups`.
+pub(crate) fn status(cluster: Option<&Clustered>, groups: &[ProfileGroup]) -> SharedStatus {
+    let topology = cluster.and_then(|it| it.views.newest().topology.clone());
+    let shared = topology.and_then(|topology| super::stored(&topology).ok()).unwrap_or_default();
+    let (users, deleted_users) =
+        shared.users.keys().cloned().partition(|name| shared.users[name].value.is_some());
+    let settings = shared.settings.iter();
+    SharedStatus {
+        differing_settings: differing_settings(&shared, groups),
+        differing_users: differing_users(&shared, groups),
+        settings: settings
+            .map(|(name, it)| (name.clone(), redacted(name, &it.value).to_owned()))
+            .collect(),
+        users,
+        deleted_users,
+    }
+}
+
+fn differing_settings(shared: &Shared, groups: &[ProfileGroup]) -> BTreeMap<String, Vec<Variant>> {
+    let names: BTreeSet<&String> =
+        groups.iter().flat_map(|it| it.profile.settings.keys()).collect();
+    let differing = names.into_iter().filter_map(|name| {
+        let wanted = shared.settings.get(name).map(|entry| Some(&entry.value));
+        let show = |value: Option<&String>| value.map_or("unknown", String::as_str).to_owned();
+        Some((name.clone(), variants(groups, wanted, |it| it.settings.get(name), show)?))
+    });
+    differing.collect()
+}
+
+fn differing_users(shared: &Shared, groups: &[ProfileGroup]) -> BTreeMap<String, Vec<Variant>> {
+    let names = groups.iter().flat_map(|it| it.profile.users.keys()).chain(shared.users.keys());
+    let differing = names.collect::<BTreeSet<_>>().into_iter().filter_map(|name| {
+        let line = shared.users.get(name).map(|entry| entry.value.as_ref());
+        let wanted = line.map(|line| line.map(|line| xxh3_64(line.as_bytes())));
+        let show = |hash: Option<u64>| match hash {
+            None => "absent".to_owned(),
+            Some(_) if wanted == Some(hash) => "cluster-wide rules".to_owned(),
+            Some(_) => "local rules".to_owned(),
+        };
+        Some((name.clone(), variants(groups, wanted, |it| it.users.get(name).copied(), show)?))
+    });
+    differing.collect()
+}
+
+/// The nodes by their value; `None` if all have the same one, and the cluster wants no other.
+fn variants<'g, T: Ord>(
+    groups: &'g [ProfileGroup],
+    wanted: Option<T>,
+    value_of: impl Fn(&'g Profile) -> T,
+    show: impl Fn(T) -> String,
+) -> Option<Vec<Variant>> {
+    let mut by_value: BTreeMap<T, BTreeSet<u64>> = BTreeMap::new();
+    for group in groups {
+        by_value.entry(value_of(&group.profile)).or_default().extend(&group.nodes);
+    }
+    let expected = wanted.as_ref().or(by_value.keys().next());
+    if by_value.keys().all(|value| Some(value) == expected) {
+        return None;
+    }
+    let variant = |(value, nodes)| Variant { value: show(value), nodes: Vec::from_iter(nodes) };
+    let mut variants: Vec<Variant> = by_value.into_iter().map(variant).collect();
+    // The order of hashes would depend on passwords.
+    variants.sort_by(|one, other| one.nodes.cmp(&other.nodes));
+    Some(variants)
+}

@@ -1,0 +1,141 @@
+//! Changes the cluster-wide settings and users in the log of the meta group. Blocks, so it runs in
+//! jobs, and never while a write queue is locked.
+
+use std::sync::Arc;
+
+use aryavarth_acl::spec::Spec;
+use aryavarth_acl::{AclStore, Login};
+use aryavarth_connections::clients::Client;
+use aryavarth_connections::session::Session;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_topology::Database;
+use aryavarth_topology::reserved::SHARED_SETTING;
+use aryavarth_topology::shared::Shared;
+
+use super::revocation;
+use crate::proxy::replicated::Replicated;
+use crate::server::Server;
+use crate::topology_settings;
+
+/// Maximum size of all entries as JSON. Each change of the topology sends them to all nodes.
+const MAX_BYTES: usize = 128 << 10;
+/// Further bytes for changes that add no user, so that a revocation succeeds at the limit.
+const RESERVE: usize = 16 << 10;
+/// How often a change is tried while other changes come first.
+const ATTEMPTS: usize = 8;
+
+const NO_CLUSTER: CommandError = CommandError::text(
+    "ERR This server belongs to no cluster: use CONFIG SET, ACL SETUSER or ACL DELUSER",
+);
+pub(super) const UNREADABLE: CommandError =
+    CommandError::text("ERR The cluster-wide settings are unreadable: upgrade this node");
+const TOO_LARGE: CommandError = CommandError::text(
+    "ERR Cluster-wide settings and users have at most 128 KiB: remove some with ACL CLUSTER-UNSETUSER",
+);
+const REVOKED: CommandError =
+    CommandError::text("NOPERM The login or its permission was revoked: log in again");
+
+/// The client that asks for a change, and its command.
+pub(crate) struct Author {
+    client: Arc<Client>,
+    login: Login,
+    database: Database,
+    command: &'static Spec,
+}
+
+impl Author {
+    pub fn new(session: &Session, command: &'static Spec) -> Author {
+        let (client, login) = (Arc::clone(session.client()), session.login().clone());
+        Author { client, login, database: session.database(), command }
+    }
+
+    /// Checks the author's permission again: a node that was cut off may have had outdated users.
+    fn check(&self, acl: &AclStore, replicated: Option<&Replicated>) -> CommandResult {
+        let mut login = self.login.clone();
+        if revocation::is_revoked(acl, replicated, &self.client, &mut login) {
+            return Err(REVOKED);
+        }
+        let words: Vec<&str> = self.command.full_name.split('|').collect();
+        login.last_seen().permits(self.command, &words[..], self.database).map_err(|_| REVOKED)
+    }
+
+    /// Runs `store`. If that changes the author's own user, its connection stays for the reply.
+    fn spared(&self, new: &Shared, store: impl FnOnce() -> CommandResult) -> CommandResult {
+        let name = String::from_utf8_lossy(self.login.last_seen().name());
+        let line = match new.users.get(&*name) {
+            Some(entry) => entry.value.as_deref(),
+            None if new.own_users.as_ref().is_none_or(|own| own.contains(&*name)) => {
+                return store();
+            }
+            None => None,
+        };
+        self.client.author_own_rules(revocation::hash(line.map(str::as_bytes)), store)
+    }
+}
+
+/// Stores the result of `edit`, which gets the entries and the epoch for new ones. Runs it again if
+/// another change came first. Returns when the reachable nodes have applied the result.
+pub(super) fn update<T>(
+    server: &Server,
+    author: &Author,
+    edit: impl Fn(&mut Shared, u64) -> Result<T, CommandError>,
+) -> Result<T, CommandError> {
+    let cluster = server.cluster.as_deref().ok_or(NO_CLUSTER)?;
+    let node = cluster.node.get().ok_or(NO_CLUSTER)?;
+    let editing = server.shared.editing.lock();
+    let mut attempt = 1;
+    let outcome = loop {
+        // An edit that changes nothing in an old topology would be lost.
+        let topology = node.newest_topology().map_err(CommandError::of_node)?;
+        author.check(&server.acl, server.replicated.as_ref())?;
+        let old = topology.settings().get(SHARED_SETTING);
+        let mut shared = super::stored(&topology).map_err(|_| UNREADABLE)?;
+        let users = shared.users.len();
+        let outcome = edit(&mut shared, topology.epoch().0)?;
+        let new = encode(&server.acl, server.replicated.as_ref(), &mut shared, users)?;
+        let store =
+            || topology_settings::replace(cluster, SHARED_SETTING, old.cloned(), Some(new.clone()));
+        let Err(error) = author.spared(&shared, store) else { break outcome };
+        let now = node.newest_topology().map_err(CommandError::of_node)?;
+        match now.settings().get(SHARED_SETTING) {
+            // The change was stored, and its answer was lost.
+            Some(stored) if *stored == new => break outcome,
+            stored if stored == old || attempt == ATTEMPTS => return Err(error),
+            _ => attempt += 1,
+        }
+    };
+    drop(editing);
+    // A slow node may not know its own change yet. The change is committed even if this fails.
+    let _ = node.newest_topology();
+    if let Some(member) = node.member() {
+        node.handle().block_on(member.broadcast_topology());
+    }
+    Ok(outcome)
+}
+
+/// The entries as JSON. `users` is the number of users before the change.
+fn encode(
+    acl: &AclStore,
+    replicated: Option<&Replicated>,
+    shared: &mut Shared,
+    users: usize,
+) -> Result<String, CommandError> {
+    let mut text = serde_json::to_string(shared).map_err(CommandError::because)?;
+    // Applications create and delete users without end. The nodes of a sharded cluster may have
+    // different users, so one of them cannot list those of all.
+    if text.len() > MAX_BYTES && replicated.is_some() {
+        forget_deleted_users(acl, shared);
+        text = serde_json::to_string(shared).map_err(CommandError::because)?;
+    }
+    let limit = if shared.users.len() > users { MAX_BYTES } else { MAX_BYTES + RESERVE };
+    if text.len() > limit { Err(TOO_LARGE) } else { Ok(text) }
+}
+
+/// Replaces the entries of deleted users by the list of the own users that remain.
+fn forget_deleted_users(acl: &AclStore, shared: &mut Shared) {
+    let own = shared.own_users.get_or_insert_with(|| {
+        acl.names().iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect()
+    });
+    own.retain(|name| !shared.users.contains_key(name));
+    shared.users.retain(|_, entry| entry.value.is_some());
+}

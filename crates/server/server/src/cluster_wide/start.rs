@@ -1,0 +1,58 @@
+//! Lets new connections wait until a restarted node has the newest cluster-wide users. Otherwise a
+//! user that was deleted while the node was down could log in.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_connections::net::Workers;
+use aryavarth_keyspace::Shutdown;
+use aryavarth_node::Clustered;
+use aryavarth_replication::Timeout;
+use aryavarth_topology::reserved::SHARED_SETTING;
+
+use super::SharedState;
+use crate::topology_settings;
+
+/// How long to wait for the leader of the meta group, if the node knows of cluster-wide entries. The
+/// wait is limited, as operators must be able to reach a node without a majority.
+const TIMEOUT: Timeout = Timeout::from_secs(5);
+/// The same if it knows of none. Any voter of the meta group that answers sends its topology.
+const TIMEOUT_WITHOUT_ENTRIES: Timeout = Timeout::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+impl SharedState {
+    /// Whether new connections stay in the backlog of their listener.
+    pub(crate) fn holds_clients(&self) -> bool {
+        self.holds_clients.load(Ordering::Acquire)
+    }
+}
+
+/// Called before the workers start.
+pub(crate) fn hold_clients(cluster: Option<&Clustered>, shared: &SharedState) {
+    shared.holds_clients.store(cluster.is_some(), Ordering::Release);
+}
+
+/// Called after the node has started. Blocks until its topology is current, or the time is over.
+pub(crate) fn admit_clients(
+    cluster: &Clustered,
+    shared: &SharedState,
+    workers: &Workers,
+    shutdown: &Shutdown,
+) {
+    let begun = clock::monotonic();
+    while cluster.member().is_some_and(|member| !member.confirm_topology()) {
+        let has_entries = topology_settings::get(cluster, SHARED_SETTING).is_some();
+        let timeout = if has_entries { TIMEOUT } else { TIMEOUT_WITHOUT_ENTRIES };
+        if clock::monotonic().saturating_sub(begun) >= cluster.timing.of(timeout)
+            || shutdown.is_requested_within(POLL_INTERVAL)
+        {
+            if has_entries {
+                tracing::warn!("no leader is known: using the last known cluster-wide users");
+            }
+            break;
+        }
+    }
+    shared.holds_clients.store(false, Ordering::Release);
+    workers.wake();
+}

@@ -1,0 +1,129 @@
+//! The changes of cluster-wide users that commands make.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+
+use aryavarth_acl::{AclStore, Basis, DeleteDefaultError, FileError, User};
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_topology::shared::{Entry, Shared};
+
+use super::edit::{Author, UNREADABLE, update};
+use super::peer_port;
+use crate::server::Server;
+
+const NO_TEXT: CommandError =
+    CommandError::text("ERR The name and the rules of a cluster-wide user must be UTF-8");
+pub(crate) const AMBIGUOUS: CommandError =
+    CommandError::text("ERR These rules cannot be stored: their line in ACL LIST is ambiguous");
+
+pub(crate) fn set(
+    server: &Server,
+    author: &Author,
+    name: &str,
+    rules: &[Vec<u8>],
+) -> CommandResult {
+    update(server, author, |shared, epoch| apply_rules(server, shared, epoch, name, rules))
+}
+
+/// Applies rules to the cluster-wide user, or else to this node's user of that name.
+pub(super) fn apply_rules<R: AsRef<[u8]>>(
+    server: &Server,
+    shared: &mut Shared,
+    epoch: u64,
+    name: &str,
+    rules: &[R],
+) -> CommandResult {
+    let acl = &server.acl;
+    let basis = match shared.users.get(name).map(|entry| &entry.value) {
+        Some(Some(line)) => {
+            Basis::Existing(Arc::new(acl.parse_shared(name, line).map_err(|_| UNREADABLE)?))
+        }
+        Some(None) => Basis::New,
+        None => acl.get(name.as_bytes()).map_or(Basis::New, Basis::Existing),
+    };
+    let user = acl.draft(name.as_bytes(), basis, rules).map_err(CommandError::because)?;
+    peer_port::check_user(&server.shared, &user)?;
+    put(acl, shared, epoch, &user)
+}
+
+fn put(acl: &AclStore, shared: &mut Shared, epoch: u64, user: &User) -> CommandResult {
+    let (name, line) = (text(user.name())?, text(&user.line())?);
+    if !acl.reads_back(user) {
+        return Err(AMBIGUOUS);
+    }
+    let deleted = match shared.users.get(&name) {
+        Some(old) => old.deleted,
+        // An earlier user of this name may have been deleted without an entry.
+        None => (shared.own_users.is_some() && acl.get(user.name()).is_none()).then_some(epoch),
+    };
+    shared.users.insert(name, Entry { value: Some(line), epoch, deleted });
+    Ok(())
+}
+
+/// Records the deletion even of unknown users, as another node may have them. Returns the number of
+/// users that the cluster or this node had.
+pub(crate) fn delete(
+    server: &Server,
+    author: &Author,
+    names: &[String],
+) -> Result<usize, CommandError> {
+    if names.iter().any(|name| name == "default") {
+        return Err(CommandError::because(DeleteDefaultError));
+    }
+    update(server, author, |shared, epoch| {
+        let existed = |name: &&String| {
+            let is_local = server.acl.get(name.as_bytes()).is_some();
+            let entry = Entry { value: None, epoch, deleted: Some(epoch) };
+            let old = shared.users.insert((*name).clone(), entry);
+            old.map_or(is_local, |old| old.value.is_some())
+        };
+        Ok(names.iter().filter(existed).count())
+    })
+}
+
+/// Returns the number of names that had an entry.
+pub(crate) fn unset(
+    server: &Server,
+    author: &Author,
+    names: &[String],
+) -> Result<usize, CommandError> {
+    update(server, author, |shared, _| {
+        if let Some(own) = &mut shared.own_users {
+            own.extend(names.iter().cloned());
+        }
+        Ok(names.iter().filter_map(|name| shared.users.remove(name)).count())
+    })
+}
+
+/// `ACL LOAD`: the users of this node's file replace all users of all nodes.
+pub(crate) fn load(server: &Server, author: &Author, path: &Path) -> CommandResult {
+    let acl = &server.acl;
+    let file = acl.read_file(path).map_err(CommandError::because)?;
+    if file.is_open() && server.config.current().requirepass.reveal().is_some() {
+        return Err(CommandError::because(FileError::OpenDefault(path.to_owned())));
+    }
+    let names: BTreeSet<&[u8]> = file.users().map(User::name).collect();
+    update(server, author, |shared, epoch| {
+        // Without a line, `default` stays: this node's `requirepass` may be a revoked password.
+        if !names.contains(&b"default"[..]) && acl.default_login().needs_no_authentication() {
+            return Err(CommandError::because(FileError::NoDefault(path.to_owned())));
+        }
+        shared.own_users = Some(["default".to_owned()].into());
+        shared.users.retain(|name, _| name == "default" || names.contains(name.as_bytes()));
+        file.users().try_for_each(|user| put(acl, shared, epoch, user))
+    })
+}
+
+/// `ACL SAVE`: each node writes its file. Otherwise `ACL LOAD` at the next leader would restore old
+/// users.
+pub(crate) fn save(server: &Server, author: &Author) -> CommandResult {
+    update(server, author, |shared, epoch| {
+        shared.users_saved = Some(epoch);
+        Ok(())
+    })
+}
+
+pub(crate) fn text(bytes: &[u8]) -> Result<String, CommandError> {
+    String::from_utf8(bytes.to_vec()).map_err(|_| NO_TEXT)
+}

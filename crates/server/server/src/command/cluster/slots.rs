@@ -1,0 +1,56 @@
+//! `CLUSTER COUNTKEYSINSLOT` and `GETKEYSINSLOT`: the keys of a slot that this node has, led or
+//! not.
+
+use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
+use aryavarth_keyspace::handles::all_keys;
+use aryavarth_node::Clustered;
+use aryavarth_resp::{Args, Reply};
+use aryavarth_topology::Slot;
+
+use super::sharded;
+use crate::run::ServerContext;
+
+/// `CLUSTER COUNTKEYSINSLOT slot`
+pub(in crate::command) fn count_keys_in_slot(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let cluster = sharded(cx)?;
+    let number = parse_integer(&args[2])?;
+    let slot = slot(number).ok_or(CommandError::text("ERR Invalid slot"))?;
+    if !is_here(cluster, slot) {
+        reply.integer(0);
+        return Ok(());
+    }
+    all_keys::show_count_in_slot(&mut cx.data(), slot, reply)
+}
+
+/// `CLUSTER GETKEYSINSLOT slot count`
+pub(in crate::command) fn get_keys_in_slot(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let cluster = sharded(cx)?;
+    let number = parse_integer(&args[2])?;
+    let most = parse_integer(&args[3])?;
+    let (Some(slot), Ok(most)) = (slot(number), usize::try_from(most)) else {
+        return Err(CommandError::text("ERR Invalid slot or number of keys"));
+    };
+    if most == 0 || !is_here(cluster, slot) {
+        reply.array(0);
+        return Ok(());
+    }
+    all_keys::show_keys_in_slot(&mut cx.data(), slot, most, reply)
+}
+
+fn slot(number: i64) -> Option<Slot> {
+    u16::try_from(number).ok().and_then(Slot::new)
+}
+
+/// Whether this node has a replica of a slot's shard.
+fn is_here(cluster: &Clustered, slot: Slot) -> bool {
+    let shard = cluster.shards.slots().shard_of(slot);
+    shard.is_some_and(|shard| cluster.shards.of(shard).group().is_some())
+}

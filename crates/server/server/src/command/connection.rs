@@ -1,0 +1,301 @@
+//! The connection itself: `PING ECHO AUTH HELLO RESET QUIT SELECT`.
+//!
+//! ```text
+//!  HELLO 3 AUTH alice secret SETNAME app
+//!        │    │                  │
+//!        │    └─ logs in first   └─ only a client that is logged in gets a name
+//!        └─ last, the protocol changes: this reply already uses the new version
+//! ```
+
+pub(crate) mod client;
+
+use aryavarth::UnixMillis;
+use aryavarth_acl::spec::{Special, arg};
+use aryavarth_acl::{AclStore, LogContext, LogEvent, Reason};
+use aryavarth_base::clock;
+use aryavarth_keyspace::error::{CommandError, CommandResult, clipped};
+use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_resp::{Args, Protocol, Reply};
+use aryavarth_types::integer;
+
+use crate::command::{Command, Registered};
+use crate::run::{ServerContext, transaction};
+use crate::version::REDIS_VERSION;
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command::new("ping", ping)
+        .arity(-1)
+        .flags("fast")
+        .same_everywhere()
+        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
+        .docs("Replies PONG, or with its argument", "1.0.0", "O(1)")
+        .arguments(&[arg::string("message").optional()]),
+    Command::new("echo", echo)
+        .arity(2)
+        .flags("fast loading stale")
+        .same_everywhere()
+        .docs("Replies with its argument", "1.0.0", "O(N) for N bytes")
+        .arguments(&[arg::string("message")]),
+    Command::new("auth", auth)
+        .arity(-2)
+        .flags("fast noscript loading stale no_auth allow_busy")
+        .docs(
+            "Logs in with a password, as the default user or a named one",
+            "1.0.0",
+            "O(N) for N passwords of the user",
+        )
+        .arguments(&[arg::string("username").optional().since("6.0.0"), arg::string("password")]),
+    Command::new("hello", hello)
+        .arity(-1)
+        .flags("fast noscript loading stale no_auth allow_busy")
+        .docs("Chooses the protocol version, can log in, and describes the server", "6.0.0", "O(1)")
+        .arguments(&[arg::block(
+            "arguments",
+            &[
+                arg::integer("protover"),
+                arg::block(
+                    "username_password",
+                    &[arg::string("username"), arg::string("password")],
+                )
+                .token("AUTH")
+                .optional(),
+                arg::string("clientname").token("SETNAME").optional(),
+            ],
+        )
+        .optional()]),
+    Command::new("reset", reset)
+        .arity(1)
+        .flags("fast noscript loading stale no_auth allow_busy")
+        .in_multi()
+        .docs(
+            "Returns this connection to the state of a new one",
+            "6.2.0",
+            "O(N) for N subscriptions, watched keys and queued commands",
+        ),
+    Command::new("quit", quit)
+        .arity(-1)
+        .flags("fast noscript loading stale no_auth allow_busy")
+        .in_multi()
+        .docs("Replies OK, and then disconnects", "1.0.0", "O(1)"),
+    Command::new("select", select)
+        .arity(2)
+        .flags("fast loading stale")
+        .docs("Chooses the database for this connection's later commands", "1.0.0", "O(1)")
+        .arguments(&[arg::integer("index")]),
+];
+
+/// `PING [message]`
+fn ping(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let client = cx.session.client();
+    if args.len() < 3 && cx.session.protocol() == Protocol::Two && client.is_subscriber() {
+        // An array as messages are, so that clients can read it among them.
+        reply.array(2);
+        reply.bulk(b"pong");
+        reply.bulk(args.get(1).unwrap_or_default());
+        return Ok(());
+    }
+    match (args.get(1), args.len()) {
+        (None, _) => reply.simple("PONG"),
+        (Some(message), 2) => reply.bulk(message),
+        _ => return Err(CommandError::WrongArguments("ping")),
+    }
+    Ok(())
+}
+
+/// `ECHO message`
+fn echo(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    reply.bulk(&args[1]);
+    Ok(())
+}
+
+/// `AUTH [username] password`
+fn auth(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let (name, password): (&[u8], &[u8]) = match args.len() {
+        2 => {
+            let default = cx.server().acl.default_login();
+            if default.last_seen().needs_no_password() {
+                return Err(CommandError::text(
+                    "ERR AUTH <password> called without any password configured for the default \
+                     user. Are you sure your configuration is correct?",
+                ));
+            }
+            (b"default", &args[1])
+        }
+        3 => (&args[1], &args[2]),
+        _ => return Err(CommandError::Syntax),
+    };
+    log_in(cx, &args[0], name, password)?;
+    reply.ok();
+    Ok(())
+}
+
+/// Logs in, or records the failed attempt. `asked_by` is the name of the command as it was sent.
+fn log_in(
+    cx: &mut ServerContext<'_, '_>,
+    asked_by: &[u8],
+    name: &[u8],
+    password: &[u8],
+) -> CommandResult {
+    let server = cx.server();
+    let address = cx.session.client().origin().address();
+    match server.acl.authenticate(name, password) {
+        Ok(login) => {
+            let (client, user) = (cx.session.client().id().0, String::from_utf8_lossy(name));
+            tracing::debug!(client, user = &*user, "login succeeded");
+            cx.session.log_in(login);
+            Ok(())
+        }
+        Err(wrong) => {
+            tracing::debug!(client = cx.session.client().id().0, %address, "login failed");
+            let context = match cx.mode {
+                Mode::Single => LogContext::TopLevel,
+                Mode::Transaction => LogContext::Multi,
+            };
+            let line = cx.session.client().line(server.acl.commands);
+            let event = LogEvent {
+                reason: Reason::Auth,
+                context,
+                object: asked_by,
+                username: name,
+                client_info: line.as_bytes(),
+            };
+            server.acl.log().record(&event, UnixMillis(clock::unix_millis()));
+            Err(CommandError::new(wrong.to_string()))
+        }
+    }
+}
+
+/// Whether `AUTH` or `HELLO` has a user and a password that this server refuses.
+pub(crate) fn is_wrong_login(acl: &AclStore, spec: &Registered, args: Args<'_>) -> bool {
+    if spec.special == Special::Auth
+        && args.len() == 2
+        && acl.default_login().last_seen().needs_no_password()
+    {
+        return true;
+    }
+    credentials(spec, args)
+        .is_some_and(|(name, password)| acl.authenticate(name, password).is_err())
+}
+
+/// The user and the password, if the request is a login.
+pub(crate) fn credentials<'a>(spec: &Registered, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
+    match (spec.special, args.len()) {
+        (Special::Hello, _) => parse_greeting(args).ok()?.login,
+        (Special::Auth, 2) => Some((b"default", args.get(1)?)),
+        (Special::Auth, _) => args.get(1).zip(args.get(2)),
+        _ => None,
+    }
+}
+
+/// What `HELLO` asks for.
+#[derive(Default)]
+struct Greeting<'a> {
+    protocol: Option<Protocol>,
+    login: Option<(&'a [u8], &'a [u8])>,
+    name: Option<&'a str>,
+}
+
+fn parse_greeting(args: Args<'_>) -> Result<Greeting<'_>, CommandError> {
+    let mut greeting = Greeting::default();
+    if let Some(version) = args.get(1) {
+        greeting.protocol = Some(match integer::parse_i64(version) {
+            Some(2) => Protocol::Two,
+            Some(3) => Protocol::Three,
+            Some(_) => return Err(CommandError::text("NOPROTO unsupported protocol version")),
+            None => {
+                return Err(CommandError::text(
+                    "ERR Protocol version is not an integer or out of range",
+                ));
+            }
+        });
+    }
+    let mut at = 2;
+    while let Some(option) = args.get(at) {
+        match (args.get(at + 1), args.get(at + 2)) {
+            (Some(name), Some(password)) if args.is(at, "AUTH") => {
+                greeting.login = Some((name, password));
+                at += 3;
+            }
+            (Some(name), _) if args.is(at, "SETNAME") => {
+                greeting.name = Some(client::checked_name(name)?);
+                at += 2;
+            }
+            _ => {
+                let option = clipped(option);
+                return Err(CommandError::new(format!(
+                    "ERR Syntax error in HELLO option '{option}'"
+                )));
+            }
+        }
+    }
+    Ok(greeting)
+}
+
+/// `HELLO [protover [AUTH username password] [SETNAME clientname]]`
+fn hello(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let greeting = parse_greeting(args)?;
+    if let Some((name, password)) = greeting.login {
+        log_in(cx, &args[0], name, password)?;
+    }
+    if cx.session.needs_login() {
+        return Err(CommandError::text(
+            "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
+             HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and \
+             select the RESP protocol version at the same time",
+        ));
+    }
+    if let Some(name) = greeting.name {
+        cx.session.client().set_names(|names| names.name = name.to_owned());
+    }
+    if let Some(protocol) = greeting.protocol {
+        cx.session.speak(protocol);
+        reply.set_protocol(protocol);
+    }
+    let config = cx.server().config.current();
+    let zone = Some(&config.availability_zone).filter(|zone| !zone.is_empty());
+    reply.map(7 + usize::from(zone.is_some()));
+    reply.field("server").bulk(b"redis");
+    reply.field("version").bulk(REDIS_VERSION.as_bytes());
+    reply.field("proto").integer(cx.session.protocol().number());
+    reply.field("id").integer(cx.session.client().id().0 as i64);
+    reply.field("mode").bulk(if cx.server().data.is_sharded() {
+        b"cluster"
+    } else {
+        b"standalone"
+    });
+    reply.bulk(b"role");
+    let followed = cx.server().reported_leader(cx.session);
+    let is_replica = cx.server().replica.refuses_writes() || followed.is_some();
+    reply.bulk(if is_replica { b"replica" } else { b"master" });
+    reply.field("modules").array(0);
+    if let Some(zone) = zone {
+        reply.field("availability_zone").bulk(zone.as_bytes());
+    }
+    Ok(())
+}
+
+/// `RESET`
+fn reset(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    transaction::abandon(cx);
+    cx.server().notifier.leave(cx.session);
+    let login = cx.server().acl.default_login();
+    cx.session.reset(login);
+    reply.set_protocol(Protocol::Two);
+    reply.simple("RESET");
+    Ok(())
+}
+
+/// `QUIT`
+fn quit(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    cx.session.close();
+    reply.ok();
+    Ok(())
+}
+
+/// `SELECT index`
+fn select(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let database = aryavarth_commands::database::parse(&cx.data(), &args[1])?;
+    cx.session.select(cx.session.database().select(database));
+    reply.ok();
+    Ok(())
+}

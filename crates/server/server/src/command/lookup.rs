@@ -1,0 +1,66 @@
+//! The command of a request, and the errors for unknown ones.
+
+use aryavarth_acl::spec::absent;
+use aryavarth_keyspace::Sender;
+use aryavarth_keyspace::error::{CommandError, clipped};
+use aryavarth_resp::Args;
+
+use super::{cluster, registry};
+use crate::command::Registered;
+
+/// The command of a request, or its subcommand.
+#[inline]
+pub(crate) fn resolve(
+    name: &[u8],
+    args: Args<'_>,
+    sender: Sender,
+) -> Result<&'static Registered, CommandError> {
+    // Files and sources may use the old name of a renamed command, or the new one.
+    let original = || registry::find_original(name).filter(|_| sender.is_trusted());
+    let Some(spec) = registry::find(name).or_else(original) else {
+        return Err(unknown(name, args));
+    };
+    let spec = match args.get(1) {
+        Some(sub) if spec.has_subcommands() => match registry::find_subcommand(spec, sub) {
+            Some(found) => found,
+            None => return Err(unknown_subcommand(spec, sub)),
+        },
+        _ => spec,
+    };
+    if spec.accepts(args.len()) {
+        Ok(spec)
+    } else {
+        Err(CommandError::WrongArguments(spec.full_name))
+    }
+}
+
+/// The error for an unknown subcommand: that of Redis, or the reason if only Redis has it.
+#[cold]
+fn unknown_subcommand(spec: &Registered, name: &[u8]) -> CommandError {
+    let container = spec.name.to_uppercase();
+    let shown = clipped(name);
+    let reason = if spec.name == "cluster" { cluster::refusal(name) } else { None };
+    CommandError::new(match reason {
+        Some(reason) => format!("ERR {container} {} is not here: {reason}", shown.to_uppercase()),
+        None => format!("ERR unknown subcommand '{shown}'. Try {container} HELP."),
+    })
+}
+
+/// The error for an unknown command: that of Redis, or what this server lacks for it.
+#[cold]
+fn unknown(name: &[u8], args: Args<'_>) -> CommandError {
+    if let Some(kind) = absent::absent(name) {
+        return CommandError::new(format!(
+            "ERR unknown command '{}': this server does not support {kind}",
+            String::from_utf8_lossy(name)
+        ));
+    }
+    let mut text = format!("ERR unknown command '{}', with args beginning with: ", clipped(name));
+    for arg in args.iter().skip(1) {
+        if text.len() >= 128 {
+            break;
+        }
+        text.push_str(&format!("'{}' ", clipped(arg)));
+    }
+    CommandError::new(text)
+}

@@ -1,0 +1,268 @@
+//! Runs every command with generated arguments, and compares the keys that it opens with those that
+//! `COMMAND GETKEYS` names and permissions are checked for.
+//!
+//! ```text
+//!  documented arguments ─▶ options in any order, repeated ─▶ some words replaced ─▶ run
+//!      keys, names, groups and patterns are also called STORE, STREAMS, COUNT, …
+//! ```
+
+use aryavarth_acl::Opening;
+use aryavarth_acl::spec::arg::{Argument, ArgumentKind};
+use aryavarth_acl::spec::flags::KeyFlags;
+use aryavarth_acl::spec::keys::key_positions;
+use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_resp::{Args, Protocol, Reply};
+use aryavarth_topology::reserved::FUNCTIONS;
+use fastrand::Rng;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::command::client_for_tests::{Client, with_client};
+use crate::command::{Registered, registry};
+
+/// Number of requests for each command.
+const ROUNDS: usize = 400;
+/// Number of requests after which the keys get new values.
+const REFILL_INTERVAL: usize = 20;
+/// Keys that `SORT` may open because a pattern leads to them.
+const BY_PATTERN: &str = "weight:";
+/// Commands that open no key here: scripts leave that to other commands, `SPUBLISH` has a channel, and
+/// the last two need a cluster and an index.
+const WITHOUT_KEYS: [&str; 9] = [
+    "eval",
+    "evalsha",
+    "eval_ro",
+    "evalsha_ro",
+    "fcall",
+    "fcall_ro",
+    "spublish",
+    "cluster|repair",
+    "ft.del",
+];
+/// The value of a reserved key. No reply may contain it.
+const HIDDEN: &str = "hidden-value";
+
+/// Keys, each with the commands that write it. Many are also names of options.
+const KEYS: &[(&str, &[&[&str]])] = &[
+    ("text", &[&["SET", "text", "7"]]),
+    ("STORE", &[&["RPUSH", "STORE", "1", "2"]]),
+    ("list", &[&["RPUSH", "list", "1", "2", "functions"]]),
+    (
+        "STREAMS",
+        &[&["XADD", "STREAMS", "1-1", "f", "v"], &["XGROUP", "CREATE", "STREAMS", "g", "0"]],
+    ),
+    ("stream", &[&["XADD", "stream", "1-1", "f", "v"], &["XGROUP", "CREATE", "stream", "g", "0"]]),
+    ("COUNT", &[&["XADD", "COUNT", "1-1", "f", "v"], &["XGROUP", "CREATE", "COUNT", "g", "0"]]),
+    ("places", &[&["GEOADD", "places", "1", "1", "m", "1", "1", "STORE"]]),
+    ("STOREDIST", &[&["GEOADD", "STOREDIST", "1", "1", "m"]]),
+    ("LIMIT", &[&["ZADD", "LIMIT", "1", "1", "2", "2"]]),
+    ("GET", &[&["SADD", "GET", "1", "2"]]),
+    ("hash", &[&["HSET", "hash", "f", "v", "g", "1"]]),
+];
+
+fn keys(random: &mut Rng) -> &'static str {
+    KEYS[random.usize(..KEYS.len())].0
+}
+
+/// Writes all keys.
+fn fill(client: &mut Client<'_>) {
+    for (key, commands) in KEYS {
+        client.run(&["DEL", key]);
+        commands.iter().for_each(|command| drop(client.run(command)));
+    }
+}
+
+/// Generates the arguments of a command.
+struct Generator {
+    random: Rng,
+    words: Vec<String>,
+    /// The place of the number of keys that follow.
+    count: Option<usize>,
+}
+
+impl Generator {
+    fn one_in(&mut self, chance: usize) -> bool {
+        self.random.usize(..chance) == 0
+    }
+
+    /// A word that is a value, a name, a key or an option.
+    fn any_word(&mut self) -> String {
+        const WORDS: [&str; 21] = [
+            "0",
+            "1",
+            "2",
+            "g",
+            "m",
+            "f",
+            ">",
+            "0-0",
+            "km",
+            "STORE",
+            "STOREDIST",
+            "STREAMS",
+            "GROUP",
+            "COUNT",
+            "BLOCK",
+            "NOACK",
+            "BY",
+            "GET",
+            "LIMIT",
+            "weight:*",
+            "\0aryavarth\0functions",
+        ];
+        match self.one_in(3) {
+            true => keys(&mut self.random).to_owned(),
+            false => WORDS[self.random.usize(..WORDS.len())].to_owned(),
+        }
+    }
+
+    fn add(&mut self, argument: &Argument) {
+        let has = |name| argument.flags.names().any(|flag| flag == name);
+        let repeats = if has("multiple") { 1 + self.random.usize(..3) } else { 1 };
+        if argument.name == "numkeys" {
+            self.count = Some(self.words.len());
+        }
+        for repeat in 0..repeats {
+            if (repeat == 0 || has("multiple_token"))
+                && let Some(token) = argument.token
+            {
+                self.words.push(token.to_owned());
+            }
+            self.add_value(argument);
+        }
+        if matches!(argument.kind, ArgumentKind::Key(_))
+            && let Some(count) = self.count.take()
+        {
+            self.words[count] = repeats.to_string();
+        }
+    }
+
+    fn add_value(&mut self, argument: &Argument) {
+        let word = match argument.kind {
+            ArgumentKind::PureToken => return,
+            ArgumentKind::OneOf(parts) => {
+                let part = self.random.usize(..parts.len());
+                return self.add(&parts[part]);
+            }
+            ArgumentKind::Block(parts) => return parts.iter().for_each(|part| self.add(part)),
+            ArgumentKind::Key(_) => keys(&mut self.random).to_owned(),
+            ArgumentKind::KeyPattern(_) | ArgumentKind::Pattern => {
+                const PATTERNS: [&str; 5] =
+                    ["weight:*", "weight:*->f", "#", "STORE", "\0aryavarth\0*"];
+                PATTERNS[self.random.usize(..PATTERNS.len())].to_owned()
+            }
+            ArgumentKind::Double if self.one_in(4) => "0.5".to_owned(),
+            ArgumentKind::Integer | ArgumentKind::Double | ArgumentKind::UnixTime => {
+                self.random.usize(..3).to_string()
+            }
+            ArgumentKind::String => match argument.name {
+                "group" => "g".to_owned(),
+                "id" => if self.one_in(2) { ">" } else { "0" }.to_owned(),
+                "script" => "return 1".to_owned(),
+                "start" | "end" | "stop" | "min" | "max" => {
+                    ["-", "+", "0", "2"][self.random.usize(..4)].to_owned()
+                }
+                _ => self.any_word(),
+            },
+        };
+        self.words.push(word);
+    }
+
+    /// Options between other arguments, in any order. Some are left out, others repeated.
+    fn add_options(&mut self, options: &[Argument]) {
+        for _ in 0..self.random.usize(..=options.len() + 1) {
+            let option = self.random.usize(..options.len());
+            self.add(&options[option]);
+        }
+    }
+
+    fn request(&mut self, command: &Registered) -> Vec<String> {
+        self.words = command.full_name.split('|').map(str::to_owned).collect();
+        self.count = None;
+        let is_optional = |argument: &Argument| argument.flags.names().any(|it| it == "optional");
+        let arguments = command.docs.arguments;
+        for part in arguments.chunk_by(|one, other| is_optional(one) == is_optional(other)) {
+            match is_optional(&part[0]) {
+                true => self.add_options(part),
+                false => part.iter().for_each(|argument| self.add(argument)),
+            }
+        }
+        let first = if command.is_subcommand() { 2 } else { 1 };
+        while self.one_in(4) && self.words.len() > first {
+            let (place, word) = (self.random.usize(first..self.words.len()), self.any_word());
+            match self.random.u8(..3) {
+                0 => self.words[place] = word,
+                1 => self.words.insert(place, word),
+                _ => drop(self.words.remove(place)),
+            }
+        }
+        std::mem::take(&mut self.words)
+    }
+}
+
+/// The keys that a command opened although it does not name them.
+fn unnamed(command: &Registered, args: Args<'_>, opened: Vec<(Vec<u8>, Opening)>) -> Vec<String> {
+    let named = key_positions(&command.spec, &args).unwrap_or_default();
+    let only_reads = named.iter().all(|key| key.flags.contains(KeyFlags::RO));
+    let is_named = |key: &[u8], opening| {
+        let mut places = named.iter().filter(|place| &args[place.index] == key);
+        places.any(|place| {
+            opening == Opening::Read || only_reads || !place.flags.contains(KeyFlags::RO)
+        })
+    };
+    let is_pattern = |key: &[u8]| {
+        let prefixes = [BY_PATTERN.as_bytes(), b"\0aryavarth\0"];
+        command.name.starts_with("sort") && prefixes.iter().any(|prefix| key.starts_with(prefix))
+    };
+    let opened = opened.into_iter().filter(|(key, opening)| {
+        !(is_named(key, *opening) || is_pattern(key) && *opening == Opening::Read)
+    });
+    opened.map(|(key, opening)| format!("{opening:?} {}", key.escape_ascii())).collect()
+}
+
+/// Runs a request as part of a transaction, so that nothing runs on another thread. Checks its reply
+/// and the keys that it opens. Returns whether it opened any.
+fn opens_keys(client: &mut Client<'_>, command: &Registered, words: &[&str]) -> bool {
+    client.during(words, |cx, args| {
+        cx.mode = Mode::Transaction;
+        cx.turn.access.opened = Some(Vec::new());
+        let mut bytes = Vec::new();
+        // Most generated requests are refused, some after they have opened keys.
+        let _ = cx.run(args, &mut Reply::new(&mut bytes, Protocol::Two));
+        cx.queue().flush();
+        let opened = cx.turn.access.opened.take().unwrap();
+        let has_opened = !opened.is_empty();
+        let unnamed = unnamed(command, args, opened);
+        assert!(unnamed.is_empty(), "{words:?} opens {unnamed:?}");
+        let shown = bytes.escape_ascii().to_string();
+        assert!(!shown.contains(HIDDEN), "{words:?} shows a reserved key: {shown}");
+        has_opened
+    })
+}
+
+#[test]
+fn commands_open_only_keys_that_they_name() {
+    with_client(|client, _| {
+        let store = client.during(&["PING"], |cx, _| cx.server().data.store_for_tests().clone());
+        store.set(FUNCTIONS, HIDDEN).unwrap();
+        let commands =
+            registry::all().filter(|command| !command.key_specs.is_empty() && !command.subscribes);
+        for command in commands {
+            // Other commands do not change the requests of this one.
+            let random = Rng::with_seed(xxh3_64(command.full_name.as_bytes()));
+            let mut generator = Generator { random, words: Vec::new(), count: None };
+            let mut has_opened = false;
+            for round in 0..ROUNDS {
+                if round % REFILL_INTERVAL == 0 {
+                    fill(client);
+                }
+                let request = generator.request(command);
+                let words: Vec<&str> = request.iter().map(String::as_str).collect();
+                has_opened |= command.accepts(words.len()) && opens_keys(client, command, &words);
+            }
+            let name = command.full_name;
+            assert_eq!(has_opened, !WITHOUT_KEYS.contains(&name), "whether {name} opens keys");
+        }
+        let hidden = store.get(FUNCTIONS).unwrap();
+        assert_eq!(hidden.as_deref(), Some(HIDDEN.as_bytes()), "a command changed a reserved key");
+    });
+}

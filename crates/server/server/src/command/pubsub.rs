@@ -1,0 +1,456 @@
+//! Channels: `SUBSCRIBE UNSUBSCRIBE PSUBSCRIBE PUNSUBSCRIBE SSUBSCRIBE SUNSUBSCRIBE PUBLISH
+//! SPUBLISH PUBSUB`.
+//!
+//! ```text
+//!  channels         a message reaches the subscribers of all nodes
+//!  patterns         channels whose names match
+//!  shard channels   belong to a slot like a key; only the leader of the shard has subscribers
+//! ```
+
+use std::sync::Arc;
+
+use aryavarth_acl::spec::flags::Flags;
+use aryavarth_acl::spec::{Channels, arg};
+use aryavarth_commands::help;
+use aryavarth_connections::clients::{Kind, Publication};
+use aryavarth_connections::notify::registry::{Matching, Registry};
+use aryavarth_connections::session::Session;
+use aryavarth_keyspace::Sender;
+use aryavarth_keyspace::error::{CommandError, CommandResult, NO_MEMORY};
+use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_resp::{Args, Command as Request, OwnedRequest, Protocol, Reply};
+use aryavarth_types::glob::{self, Pattern, SHORT_STEPS};
+
+use crate::command::{Command, Registered};
+use crate::psync::replica::sentinels;
+use crate::run::ServerContext;
+use crate::run::unit::Effect;
+use crate::server::Server;
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command::new("subscribe", subscribe)
+        .arity(-2)
+        .flags("pubsub noscript loading stale")
+        .subscribes()
+        .channels(Channels::All)
+        .docs("Starts to receive the messages of channels", "2.0.0", "O(N) for N channels")
+        .arguments(&[arg::string("channel").multiple()]),
+    Command::new("unsubscribe", unsubscribe)
+        .arity(-1)
+        .flags("pubsub noscript loading stale")
+        .subscribes()
+        .docs("Ends the subscriptions to some or all channels", "2.0.0", "O(N) for N channels")
+        .arguments(&[arg::string("channel").optional().multiple()]),
+    Command::new("psubscribe", psubscribe)
+        .arity(-2)
+        .flags("pubsub noscript loading stale")
+        .subscribes()
+        .channels(Channels::Patterns)
+        .docs(
+            "Starts to receive the messages of channels whose names fit patterns",
+            "2.0.0",
+            "O(N) for N patterns",
+        )
+        .arguments(&[arg::block("pattern", &[arg::pattern("pattern")]).multiple()]),
+    Command::new("punsubscribe", punsubscribe)
+        .arity(-1)
+        .flags("pubsub noscript loading stale")
+        .subscribes()
+        .docs("Ends the subscriptions to some or all patterns", "2.0.0", "O(N) for N patterns")
+        .arguments(&[arg::pattern("pattern").optional().multiple()]),
+    Command::new("ssubscribe", ssubscribe)
+        .arity(-2)
+        .flags("pubsub noscript loading stale")
+        .keys_in(1, -1, 1, "not_key")
+        .subscribes()
+        .channels(Channels::All)
+        .docs("Starts to receive the messages of shard channels", "7.0.0", "O(N) for N channels")
+        .arguments(&[arg::string("shardchannel").multiple()]),
+    Command::new("sunsubscribe", sunsubscribe)
+        .arity(-1)
+        .flags("pubsub noscript loading stale")
+        .keys_in(1, -1, 1, "not_key")
+        .subscribes()
+        .docs(
+            "Ends the subscriptions to some or all shard channels",
+            "7.0.0",
+            "O(N) for N channels",
+        )
+        .arguments(&[arg::string("shardchannel").optional().multiple()]),
+    Command::new("publish", publish)
+        .arity(3)
+        .flags("fast pubsub loading stale")
+        .channels(Channels::First)
+        .same_everywhere()
+        .docs(
+            "Sends a message to a channel's subscribers, on all nodes",
+            "2.0.0",
+            "O(N) for N receivers, subscribed patterns and nodes",
+        )
+        .arguments(&[arg::string("channel"), arg::string("message")]),
+    Command::new("spublish", spublish)
+        .arity(3)
+        .flags("fast pubsub loading stale")
+        .key(1, "not_key")
+        .channels(Channels::First)
+        .docs("Sends a message to a shard channel's subscribers", "7.0.0", "O(N) for N receivers")
+        .arguments(&[arg::string("shardchannel"), arg::string("message")]),
+    Command::container("pubsub", SUBCOMMANDS).docs(
+        "Shows channels and their subscriptions",
+        "2.8.0",
+        "See each subcommand",
+    ),
+];
+
+const SUBCOMMANDS: &[Command] = &[
+    Command::new("pubsub|channels", channels)
+        .arity(-2)
+        .flags("pubsub loading stale")
+        .docs(
+            "Lists the channels that have subscribers",
+            "2.8.0",
+            "O(N) for N channels with subscribers",
+        )
+        .arguments(&[arg::pattern("pattern").optional()]),
+    Command::new("pubsub|numpat", count_patterns).arity(2).flags("pubsub loading stale").docs(
+        "Counts the distinct patterns that have subscribers",
+        "2.8.0",
+        "O(1)",
+    ),
+    Command::new("pubsub|numsub", count_subscribers)
+        .arity(-2)
+        .about_server()
+        .flags("pubsub loading stale")
+        .docs(
+            "Counts each channel's subscribers, without those of patterns",
+            "2.8.0",
+            "O(N) for N named channels",
+        )
+        .arguments(&[arg::string("channel").optional().multiple()]),
+    Command::new("pubsub|shardchannels", shard_channels)
+        .arity(-2)
+        .flags("pubsub loading stale")
+        .docs(
+            "Lists the shard channels that have subscribers",
+            "7.0.0",
+            "O(N) for N channels with subscribers",
+        )
+        .arguments(&[arg::pattern("pattern").optional()]),
+    Command::new("pubsub|shardnumsub", count_shard_subscribers)
+        .arity(-2)
+        .about_server()
+        .flags("pubsub loading stale")
+        .docs("Counts each shard channel's subscribers", "7.0.0", "O(N) for N named channels")
+        .arguments(&[arg::string("shardchannel").optional().multiple()]),
+    Command::new("pubsub|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .arity(2)
+        .flags("loading stale")
+        .docs("Lists the subcommands of PUBSUB", "6.2.0", "O(1)"),
+];
+
+/// Why a connection that receives messages may not run a command. With RESP2, a client could not
+/// distinguish its reply from a message.
+#[cold]
+pub(crate) fn refusal(session: &Session, spec: &Registered) -> Option<CommandError> {
+    let is_monitor = session.is_monitor();
+    let is_of_keys = spec.flags.intersects(Flags::READONLY.with(Flags::WRITE));
+    if is_monitor && (is_of_keys || ["publish", "spublish"].contains(&spec.name)) {
+        return Some(CommandError::text("ERR Replica can't interact with the keyspace"));
+    }
+    let is_allowed = spec.subscribes || ["ping", "quit", "reset"].contains(&spec.name);
+    let may_mix = session.protocol() == Protocol::Three || !session.client().is_subscriber();
+    if is_allowed || may_mix {
+        return None;
+    }
+    Some(CommandError::new(format!(
+        "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are \
+         allowed in this context",
+        spec.full_name
+    )))
+}
+
+/// `SUBSCRIBE channel [channel …]`
+fn subscribe(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    if args[1] == *sentinels::HELLO_CHANNEL {
+        sentinels::note_connected(cx.server().cluster.as_deref(), &cx.server().replica);
+    }
+    begin(cx, args, Kind::Channel, reply)
+}
+
+/// `PSUBSCRIBE pattern [pattern …]`
+fn psubscribe(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    args.iter().skip(1).try_for_each(glob::check)?;
+    begin(cx, args, Kind::Pattern, reply)
+}
+
+/// `SSUBSCRIBE shardchannel [shardchannel …]`
+fn ssubscribe(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    if cx.mode == Mode::Transaction {
+        return Err(CommandError::text("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
+    }
+    begin(cx, args, Kind::Shard, reply)
+}
+
+/// `UNSUBSCRIBE [channel …]`
+fn unsubscribe(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    end(cx, args, Kind::Channel, reply);
+    Ok(())
+}
+
+/// `PUNSUBSCRIBE [pattern …]`
+fn punsubscribe(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    end(cx, args, Kind::Pattern, reply);
+    Ok(())
+}
+
+/// `SUNSUBSCRIBE [shardchannel …]`
+fn sunsubscribe(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    end(cx, args, Kind::Shard, reply);
+    Ok(())
+}
+
+/// Begins subscriptions, and confirms each.
+fn begin(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    kind: Kind,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    // The connection counts new subscriptions only after its turn.
+    if !cx
+        .turn
+        .unit
+        .memory()
+        .take(args.iter().skip(1).map(|name| kind.memory(name) - name.len()).sum())
+    {
+        return Err(NO_MEMORY);
+    }
+    for name in args.iter().skip(1) {
+        let count = cx.server().notifier.subscribe(cx.session, kind, name);
+        confirm(reply, cx.spec.full_name, Some(name), count);
+    }
+    Ok(())
+}
+
+/// Ends the named subscriptions, or all of this kind, and confirms each.
+fn end(cx: &mut ServerContext<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply<'_>) {
+    let subscriptions = cx.session.subscriptions();
+    let names: Vec<Arc<[u8]>> = match args.len() {
+        1 => subscriptions.into_iter().flat_map(|it| it.names(kind)).cloned().collect(),
+        _ => args.iter().skip(1).map(Arc::from).collect(),
+    };
+    if names.is_empty() {
+        confirm(reply, cx.spec.full_name, None, subscriptions.map_or(0, |it| it.reported(kind)));
+    }
+    for name in &names {
+        let count = cx.server().notifier.unsubscribe(cx.session, kind, name);
+        confirm(reply, cx.spec.full_name, Some(name), count);
+    }
+}
+
+/// Notifies a client that a subscription has begun or ended, and how many it has now.
+pub(crate) fn confirm(reply: &mut Reply<'_>, word: &str, name: Option<&[u8]>, count: usize) {
+    reply.push(3);
+    reply.bulk(word.as_bytes());
+    reply.bulk_or_null(name);
+    reply.count(count);
+}
+
+/// `PUBLISH channel message`
+fn publish(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let (server, sender) = (cx.server(), cx.session.sender());
+    let registry = server.notifier.registry();
+    if let Some(matching) = registry.match_at_once(&args[1]) {
+        return send(cx, message_of(server, sender, args, &matching), reply);
+    }
+    let check = expect_comparisons(cx)?;
+    if cx.mode == Mode::Transaction {
+        let matching = match_all(registry, &args[1], check)?;
+        return send(cx, message_of(server, sender, args, &matching), reply);
+    }
+    let request = OwnedRequest::copy(args);
+    cx.offload(reply, move |server, reply| {
+        let args = request.args();
+        let matching = match_all(server.notifier.registry(), &args[1], check)?;
+        let message = message_of(server, sender, args, &matching);
+        reply.count(message.receivers);
+        server.publish(message);
+        Ok(())
+    })
+}
+
+/// The message of a `PUBLISH`.
+fn message_of(server: &Server, sender: Sender, args: Args<'_>, matching: &Matching) -> Publication {
+    let words = (&args[1], &args[2]);
+    let mut message = server.notifier.registry().address(Kind::Channel, words, matching);
+    // Another node sends its messages to each node itself.
+    if server.data.is_sharded() && sender != Sender::Node || server.primary.feed.is_on() {
+        message.relayed = Some(args.iter().collect::<Request>().packed());
+    }
+    message
+}
+
+/// Called before comparisons that are too long for a worker. Moves a script or a transaction to another
+/// thread. Returns the check of the client to call between them.
+fn expect_comparisons(
+    cx: &mut ServerContext<'_, '_>,
+) -> Result<impl Fn() -> CommandResult + use<>, CommandError> {
+    if cx.mode == Mode::Transaction {
+        cx.data().work().expect_much()?;
+    }
+    Ok(cx.data().work().client_check())
+}
+
+fn match_all(
+    registry: &Registry,
+    channel: &[u8],
+    check: impl Fn() -> CommandResult,
+) -> Result<Matching, CommandError> {
+    let mut matching = Matching::default();
+    while registry.match_further(channel, &mut matching).is_continue() {
+        check()?;
+    }
+    Ok(matching)
+}
+
+/// `SPUBLISH shardchannel message`
+fn spublish(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let registry = cx.server().notifier.registry();
+    let mut message = registry.address(Kind::Shard, (&args[1], &args[2]), &Matching::default());
+    if cx.server().primary.feed.is_on() {
+        message.relayed = Some(args.iter().collect::<Request>().packed());
+    }
+    send(cx, message, reply)
+}
+
+fn send(
+    cx: &mut ServerContext<'_, '_>,
+    message: Publication,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let receivers = message.receivers;
+    if receivers > 0 || message.relayed.is_some() {
+        let bytes = size_of::<Publication>() + message.size();
+        if cx.mode == Mode::Transaction && !cx.turn.unit.memory().take(bytes) {
+            return Err(NO_MEMORY);
+        }
+        cx.turn.unit.defer(Effect::Message(message));
+    }
+    reply.count(receivers);
+    Ok(())
+}
+
+/// `PUBSUB CHANNELS [pattern]`
+fn channels(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    list(cx, args, Kind::Channel, reply)
+}
+
+/// `PUBSUB SHARDCHANNELS [pattern]`
+fn shard_channels(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    list(cx, args, Kind::Shard, reply)
+}
+
+fn list(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    kind: Kind,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    if args.len() > 3 {
+        return Err(CommandError::wrong_subcommand("PUBSUB", &args[1]));
+    }
+    let pattern = args.get(2).map(Pattern::of_client).transpose()?;
+    let names = cx.server().notifier.registry().names(kind);
+    let steps = |it: &Pattern| names.iter().map(|name| it.steps(name.len())).sum::<usize>();
+    let is_long = pattern.as_ref().is_some_and(|it| steps(it) > SHORT_STEPS);
+    let write = move |check: &dyn Fn() -> CommandResult, reply: &mut Reply<'_>| {
+        let mut shown = Vec::new();
+        for name in names {
+            check()?;
+            shown.extend(pattern.as_ref().is_none_or(|it| it.matches(&name)).then_some(name));
+        }
+        shown.sort_unstable();
+        reply.bulks(&shown);
+        Ok(())
+    };
+    if !is_long {
+        return write(&|| Ok(()), reply);
+    }
+    let check = expect_comparisons(cx)?;
+    cx.offload(reply, move |_, reply| write(&check, reply))
+}
+
+/// `PUBSUB NUMPAT`
+fn count_patterns(
+    cx: &mut ServerContext<'_, '_>,
+    _: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    reply.count(cx.server().notifier.registry().len(Kind::Pattern));
+    Ok(())
+}
+
+/// `PUBSUB NUMSUB [channel …]`
+fn count_subscribers(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    count(cx, args, Kind::Channel, reply);
+    Ok(())
+}
+
+/// `PUBSUB SHARDNUMSUB [shardchannel …]`
+fn count_shard_subscribers(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    count(cx, args, Kind::Shard, reply);
+    Ok(())
+}
+
+fn count(cx: &ServerContext<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply<'_>) {
+    let registry = cx.server().notifier.registry();
+    reply.array(2 * (args.len() - 2));
+    for name in args.iter().skip(2) {
+        reply.bulk(name);
+        reply.count(registry.subscribers(kind, name));
+    }
+}

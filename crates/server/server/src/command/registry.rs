@@ -1,0 +1,494 @@
+//! All commands, gathered from their families, and the way from a name to a command.
+//!
+//! ```text
+//!  whole::COMMANDS ─┐
+//!  counters::COMMANDS ┼─▶ ALL: numbered, with categories ─▶ lookup, ACL, COMMAND, statistics, dispatch
+//!  …                 ─┘
+//!
+//!  "GeT" ─▶ its first 16 bytes in one u128, lowercased in one step ─▶ multiply, top bits = slot
+//!  SLOTS: [head, length, place][head, length, place][ empty ]…   filled by the compiler, open addressing
+//! ```
+//!
+//! Every request looks its command up here: no allocation and no lock. Only what follows the
+//! sixteenth byte of a name is compared byte by byte.
+
+use std::ops::Deref;
+use std::sync::LazyLock;
+
+use aryavarth_acl::spec::flags::{Categories, Flags, same};
+use aryavarth_acl::spec::{CommandId, CommandList, Spec};
+use aryavarth_commands::FAMILIES as DATA_FAMILIES;
+use aryavarth_commands::definition::{Definition, Family, family};
+use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_resp::{Args, Arguments, Reply};
+
+use super::connection::{self, client};
+use super::scripting::{self, functions};
+use super::server::{
+    acl, changes, config, databases, debug, dump_data, flush, followers, info, introspection,
+    latency, lifecycle, memory, modules, monitor, replace_data, replicaof, size, slowlog, sync,
+};
+use super::{cluster, pubsub, renamed, search, transactions};
+use crate::command::wait;
+use crate::run::{Entry, Handler, Resolver, ServerHandler};
+
+/// The commands that need more than keys. In lists of commands, they follow those of the data types.
+const FAMILIES: &[Family<ServerHandler>] = &[
+    family("generic", "connection", wait::COMMANDS),
+    family("transactions", "transaction", transactions::COMMANDS),
+    family("scripting", "scripting", scripting::COMMANDS),
+    family("scripting", "scripting", functions::COMMANDS),
+    family("connection", "connection", connection::COMMANDS),
+    family("connection", "connection", client::COMMANDS),
+    family("pubsub", "", pubsub::COMMANDS),
+    family("search", "search", search::definitions::COMMANDS),
+    family("search", "search", search::queries::COMMANDS),
+    family("search", "search", search::config::COMMANDS),
+    family("server", "keyspace", size::COMMANDS),
+    family("server", "keyspace dangerous", flush::COMMANDS),
+    family("server", "keyspace dangerous", databases::COMMANDS),
+    family("server", "connection", introspection::COMMANDS),
+    family("server", "", config::COMMANDS),
+    family("server", "", info::COMMANDS),
+    family("server", "", memory::COMMANDS),
+    family("server", "", slowlog::COMMANDS),
+    family("server", "", latency::COMMANDS),
+    family("server", "", modules::COMMANDS),
+    family("server", "", followers::COMMANDS),
+    family("server", "", replace_data::COMMANDS),
+    family("server", "", replicaof::COMMANDS),
+    family("server", "", monitor::COMMANDS),
+    family("server", "", lifecycle::COMMANDS),
+    family("server", "", sync::COMMANDS),
+    family("server", "", dump_data::COMMANDS),
+    family("server", "", changes::COMMANDS),
+    family("server", "", debug::COMMANDS),
+    family("server", "", acl::COMMANDS),
+    family("cluster", "", cluster::COMMANDS),
+];
+
+/// How many commands and subcommands there are.
+pub const COUNT: usize = count(DATA_FAMILIES).0 + count(FAMILIES).0;
+
+/// How many commands there are, without their subcommands.
+pub const COMMAND_COUNT: usize = count(DATA_FAMILIES).1 + count(FAMILIES).1;
+
+/// A command or subcommand with its number and all its categories.
+#[derive(Clone, Copy, Debug)]
+pub struct Registered {
+    pub spec: Spec,
+    handler: Handler,
+    subcommand_count: usize,
+}
+
+#[expect(clippy::large_const_arrays, reason = "read by constants, which cannot read a static item")]
+const ROWS: [Registered; COUNT] = {
+    let (spec, handler) = (Spec::new(""), Handler::Data(without_subcommand));
+    let mut all = [Registered { spec, handler, subcommand_count: 0 }; COUNT];
+    let of_data = gather(&mut all, 0, DATA_FAMILIES);
+    let of_server = gather(&mut all, count(DATA_FAMILIES).0, FAMILIES);
+    let mut number = 0;
+    while number < COUNT {
+        all[number].handler = match (of_data[number], of_server[number]) {
+            (Some(run), _) => Handler::Data(run),
+            (_, Some(run)) => Handler::Server(run),
+            (None, None) => handler,
+        };
+        number += 1;
+    }
+    all
+};
+
+/// Each command, followed by its subcommands. The place of a command is its number.
+static ALL: [Registered; COUNT] = ROWS;
+
+fn without_subcommand(cx: &mut Context<'_, '_>, _: Args<'_>, _: &mut Reply<'_>) -> CommandResult {
+    Err(CommandError::WrongArguments(cx.spec.full_name))
+}
+
+/// The number of commands: with their subcommands, and without.
+const fn count<H>(mut families: &[Family<H>]) -> (usize, usize) {
+    let (mut all, mut commands) = (0, 0);
+    while let [family, later_families @ ..] = families {
+        let mut declared = family.commands;
+        while let [command, later @ ..] = declared {
+            all += 1 + command.declared_subcommands.len();
+            (commands, declared) = (commands + 1, later);
+        }
+        families = later_families;
+    }
+    (all, commands)
+}
+
+/// Fills the rows from `number` on. Returns the functions of these rows.
+const fn gather<H: Copy>(
+    all: &mut [Registered; COUNT],
+    mut number: usize,
+    mut families: &[Family<H>],
+) -> [Option<H>; COUNT] {
+    let mut functions = [None; COUNT];
+    while let [family, later_families @ ..] = families {
+        let mut declared = family.commands;
+        while let [command, later @ ..] = declared {
+            let mut subcommands = command.declared_subcommands;
+            all[number].subcommand_count = subcommands.len();
+            (all[number].spec, functions[number]) =
+                (complete(command, family, number), command.run);
+            while let [sub, rest @ ..] = subcommands {
+                (number, subcommands) = (number + 1, rest);
+                (all[number].spec, functions[number]) = (complete(sub, family, number), sub.run);
+            }
+            (number, declared) = (number + 1, later);
+        }
+        families = later_families;
+    }
+    functions
+}
+
+/// The specification with its number, and with what follows from its family and its flags.
+const fn complete<H: Copy>(command: &Definition<H>, family: &Family<H>, number: usize) -> Spec {
+    assert!(number < CommandId::LIMIT, "there are too many commands");
+    let own = match command.own_categories {
+        Some(own) => own,
+        None if command.has_subcommands() => Categories::NONE,
+        None => family.categories,
+    };
+    let mut spec = command.spec;
+    assert!(spec.arity != 0, "a command has no arity");
+    assert!(!spec.docs.summary.is_empty(), "a command has no documentation");
+    spec.id = CommandId(number as u16);
+    spec.docs.group = family.group;
+    spec.categories = implied(spec.flags, own).with(own);
+    spec
+}
+
+/// The categories that follow from flags, for a command with the categories `own`.
+const fn implied(flags: Flags, own: Categories) -> Categories {
+    let speed = if flags.contains(Flags::FAST) { Categories::FAST } else { Categories::SLOW };
+    // As in Redis, `+@read` does not permit scripts, even if they only read.
+    let is_script = own.contains(Categories::SCRIPTING);
+    let read = if is_script { Categories::NONE } else { Categories::READ };
+    speed
+        .with(if_any(flags, Flags::WRITE, Categories::WRITE))
+        .with(if_any(flags, Flags::READONLY, read))
+        .with(if_any(flags, Flags::ADMIN, Categories::ADMIN.with(Categories::DANGEROUS)))
+        .with(if_any(flags, Flags::PUBSUB, Categories::PUBSUB))
+        .with(if_any(flags, Flags::BLOCKING, Categories::BLOCKING))
+}
+
+const fn if_any(flags: Flags, flag: Flags, then: Categories) -> Categories {
+    if flags.contains(flag) { then } else { Categories::NONE }
+}
+
+/// The specifications of all commands.
+pub fn specs() -> CommandList {
+    static SPECS: LazyLock<Vec<&'static Spec>> =
+        LazyLock::new(|| ALL.iter().map(|command| &command.spec).collect());
+    CommandList::new(&SPECS)
+}
+
+/// All commands, each followed by its subcommands.
+pub fn all() -> std::slice::Iter<'static, Registered> {
+    ALL.iter()
+}
+
+/// All commands, without the subcommands.
+pub fn commands() -> impl Iterator<Item = &'static Registered> {
+    all().filter(|command| !command.is_subcommand())
+}
+
+impl Deref for Registered {
+    type Target = Spec;
+
+    #[inline]
+    fn deref(&self) -> &Spec {
+        &self.spec
+    }
+}
+
+impl Registered {
+    #[inline]
+    pub fn has_subcommands(&self) -> bool {
+        self.subcommand_count > 0
+    }
+
+    /// The specification, and the function that runs the command.
+    pub(crate) fn entry(&'static self) -> Entry {
+        (&self.spec, self.handler)
+    }
+
+    pub fn subcommands(&self) -> &'static [Registered] {
+        let first = self.id.index() + 1;
+        &ALL[first..first + self.subcommand_count]
+    }
+}
+
+/// The command of that name, in any case.
+#[inline]
+pub fn find(name: &[u8]) -> Option<&'static Registered> {
+    renamed::meaning(name).unwrap_or_else(|| find_original(name))
+}
+
+/// The command of that name, whatever `rename-command` says.
+#[inline]
+pub(super) fn find_original(name: &[u8]) -> Option<&'static Registered> {
+    let head = head_of(name);
+    let mut slot = slot_of(head);
+    loop {
+        let Slot { head: known, length, place } = SLOTS[slot];
+        if length == 0 {
+            return None;
+        }
+        if known == head && usize::from(length) == name.len() {
+            let command = &ALL[usize::from(place)];
+            if name.len() <= HEAD || command.name.as_bytes().eq_ignore_ascii_case(name) {
+                return Some(command);
+            }
+        }
+        slot = (slot + 1) % SLOT_COUNT;
+    }
+}
+
+/// The subcommand of that name, in any case.
+pub fn find_subcommand(command: &Registered, name: &[u8]) -> Option<&'static Registered> {
+    command.subcommands().iter().find(|sub| sub.name.as_bytes().eq_ignore_ascii_case(name))
+}
+
+/// The command for a name as access lists and `COMMAND INFO` write it: `get`, `config|get`.
+pub fn find_full(name: &[u8]) -> Option<&'static Registered> {
+    match name.iter().position(|byte| *byte == b'|') {
+        None => find(name),
+        Some(bar) => find_subcommand(find(&name[..bar])?, &name[bar + 1..]),
+    }
+}
+
+/// The command of the request `arguments`: the subcommand, if the command has some and one is
+/// named. `None` if either name is unknown.
+pub fn resolve<A: Arguments + ?Sized>(arguments: &A) -> Option<&'static Registered> {
+    let command = (arguments.count() > 0).then(|| find(arguments.argument(0))).flatten()?;
+    with_subcommand(command, arguments)
+}
+
+fn with_subcommand<A: Arguments + ?Sized>(
+    command: &'static Registered,
+    arguments: &A,
+) -> Option<&'static Registered> {
+    if !command.has_subcommands() || arguments.count() == 1 {
+        return Some(command);
+    }
+    find_subcommand(command, arguments.argument(1))
+}
+
+/// As [`resolve`], for `EXEC`. A file or a source may have queued a renamed command by its old name.
+pub(super) const QUEUED_RESOLVER: Resolver = |args| {
+    let name = args.get(0)?;
+    with_subcommand(find(name).or_else(|| find_original(name))?, &args).map(Registered::entry)
+};
+
+/// As [`resolve`], for scripts.
+pub(super) const RESOLVER: Resolver = |args| resolve(&args).map(Registered::entry);
+
+/// Bytes of a name that are compared at once.
+const HEAD: usize = 16;
+
+/// A power of two, so that at most a quarter of the slots is taken.
+const SLOT_COUNT: usize = (4 * COMMAND_COUNT).next_power_of_two();
+
+/// The beginning of a name, its length, and the place of the command. A free slot has a length of
+/// 0.
+#[derive(Clone, Copy)]
+struct Slot {
+    head: u128,
+    length: u8,
+    place: u16,
+}
+
+static SLOTS: [Slot; SLOT_COUNT] = fill();
+
+const fn fill() -> [Slot; SLOT_COUNT] {
+    let rows = &ROWS;
+    let mut slots = [Slot { head: 0, length: 0, place: 0 }; SLOT_COUNT];
+    let mut number = 0;
+    while number < rows.len() {
+        if !rows[number].spec.is_subcommand() {
+            let name = rows[number].spec.name.as_bytes();
+            assert!(!name.is_empty() && name.len() < 256, "a name is empty or too long");
+            let head = head_of(name);
+            let mut slot = slot_of(head);
+            while slots[slot].length != 0 {
+                let other = rows[slots[slot].place as usize].spec.name.as_bytes();
+                assert!(!same(name, 0, name.len(), other), "two commands of one name");
+                slot = (slot + 1) % SLOT_COUNT;
+            }
+            slots[slot] = Slot { head, length: name.len() as u8, place: number as u16 };
+        }
+        number += 1;
+    }
+    slots
+}
+
+const fn slot_of(head: u128) -> usize {
+    const MIX: u64 = 0x9e37_79b9_7f4a_7c15;
+    let folded = (head as u64) ^ ((head >> 64) as u64).rotate_left(31);
+    (folded.wrapping_mul(MIX) >> (u64::BITS - SLOT_COUNT.trailing_zeros())) as usize
+}
+
+/// The first bytes of a name in lower case, as a number. Names are short, so a loop is faster than a copy.
+#[inline]
+const fn head_of(name: &[u8]) -> u128 {
+    let (mut head, mut index) = (0, if name.len() < HEAD { name.len() } else { HEAD });
+    while index > 0 {
+        index -= 1;
+        head = head << 8 | name[index].to_ascii_lowercase() as u128;
+    }
+    head
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth_acl::spec::absent::absent;
+    use aryavarth_acl::spec::arg::{Argument, ArgumentKind};
+
+    use super::*;
+
+    #[test]
+    fn every_command_is_found_in_any_case() {
+        for command in commands() {
+            let upper = command.name.to_uppercase();
+            assert_eq!(find(command.name.as_bytes()).map(|found| found.id), Some(command.id));
+            assert_eq!(find(upper.as_bytes()).map(|found| found.id), Some(command.id));
+            for sub in command.subcommands() {
+                let found = find_full(sub.full_name.to_uppercase().as_bytes());
+                assert_eq!(found.map(|found| found.id), Some(sub.id));
+                assert_eq!(sub.full_name, format!("{}|{}", command.name, sub.name));
+            }
+        }
+    }
+
+    #[test]
+    fn what_is_no_command_is_not_found() {
+        let names: [&[u8]; 9] = [
+            b"",
+            b"ge",
+            b"getx",
+            b"get\0",
+            b"\0",
+            b"\x07et",
+            b"g\xc5t",
+            b"0123456789abcdef",
+            b"a-name-longer-than-sixteen-bytes",
+        ];
+        for name in names {
+            assert!(find(name).is_none(), "{name:?}");
+        }
+        assert!(find_full(b"config|nothing").is_none());
+        assert!(find_full(b"get|nothing").is_none());
+    }
+
+    #[test]
+    fn no_command_is_absent() {
+        assert!(commands().all(|command| absent(command.name.as_bytes()).is_none()));
+        // A rule that denies it would have no effect.
+        assert!(
+            all().all(|it| !aryavarth_acl::spec::absent::is_named_by(
+                it.full_name.as_bytes(),
+                specs()
+            ))
+        );
+    }
+
+    #[test]
+    fn both_heads_of_a_name_are_the_same() {
+        for name in ["get", "zrevrangebyscore", "georadiusbymember", "georadiusbymember_ro"] {
+            let upper = name.to_uppercase();
+            assert_eq!(head_of(upper.as_bytes()), head_of(name.as_bytes()), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_number_is_a_place() {
+        assert!(all().enumerate().all(|(place, command)| command.id.index() == place));
+        assert_eq!(all().len(), COUNT);
+        assert_eq!(commands().count(), COMMAND_COUNT);
+        for (name, special) in aryavarth_acl::spec::Special::NAMES {
+            assert_eq!(find_full(name.as_bytes()).unwrap().special, *special);
+        }
+    }
+
+    #[test]
+    fn arity_is_a_number_or_a_minimum() {
+        let accepts = |name: &str, count| find(name.as_bytes()).unwrap().accepts(count);
+        assert!(accepts("get", 2) && !accepts("get", 1) && !accepts("get", 3));
+        assert!(accepts("set", 3) && accepts("set", 9) && !accepts("set", 2));
+    }
+
+    #[test]
+    fn commands_say_what_redis_says() {
+        let expected = [
+            ("get", 2, "readonly fast", "read string fast"),
+            ("set", -3, "write denyoom", "write string slow"),
+            ("keys", 2, "readonly", "keyspace read slow dangerous"),
+            ("flushall", -1, "write", "keyspace write slow dangerous"),
+            ("config", -2, "", "slow"),
+            ("config|set", -4, "admin noscript loading stale", "admin slow dangerous"),
+            ("exec", 1, "noscript loading stale skip_slowlog", "slow transaction"),
+            ("object|encoding", 3, "readonly", "keyspace read slow"),
+            ("delex", -2, "write fast", "write string fast"),
+            ("lmovem", -5, "write denyoom", "write list slow"),
+            ("blmovem", -6, "write denyoom blocking", "write list slow blocking"),
+            ("sunioncard", -3, "readonly movablekeys", "read set slow"),
+            ("bzmove", -5, "write denyoom blocking", "write sortedset slow blocking"),
+            ("xackdel", -6, "write fast", "write stream fast"),
+            ("command", -1, "loading stale", "slow connection"),
+            (
+                "eval_ro",
+                -3,
+                "readonly noscript stale skip_monitor movablekeys no_mandatory_keys",
+                "slow scripting",
+            ),
+        ];
+        for (name, arity, flags, categories) in expected {
+            let command = find_full(name.as_bytes()).unwrap();
+            let words = command.categories.names().collect::<Vec<_>>().join(" ");
+            assert_eq!(command.arity, arity, "{name}");
+            assert_eq!(command.flags.names().collect::<Vec<_>>().join(" "), flags, "{name}");
+            assert_eq!(words, categories, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_documented_key_is_one_of_the_keys() {
+        fn visit(arguments: &[Argument], keys: usize) {
+            for argument in arguments {
+                if let ArgumentKind::Key(spec) | ArgumentKind::KeyPattern(spec) = argument.kind {
+                    assert!(spec < keys, "{}", argument.name);
+                }
+                visit(argument.kind.parts(), keys);
+            }
+        }
+        for command in all() {
+            visit(command.docs.arguments, command.key_specs.as_slice().len());
+        }
+    }
+
+    #[test]
+    fn the_documented_arguments_are_those_of_redis() {
+        let set = find(b"set").unwrap().docs;
+        assert_eq!((set.group, set.since), ("string", "1.0.0"));
+        let names: Vec<_> = set.arguments.iter().map(|argument| argument.name).collect();
+        assert_eq!(names, ["key", "value", "condition", "get", "expiration"]);
+        let condition = set.arguments[2];
+        assert_eq!(condition.kind.name(), "oneof");
+        assert_eq!(condition.flags.names().collect::<Vec<_>>(), ["optional"]);
+        let tokens = |argument: &Argument| -> Vec<&str> {
+            argument.kind.parts().iter().filter_map(|part| part.token).collect()
+        };
+        assert_eq!(tokens(&condition), ["NX", "XX", "IFEQ", "IFNE", "IFDEQ", "IFDNE"]);
+        let operation = find(b"bitop").unwrap().docs.arguments[0];
+        let operations = ["AND", "OR", "XOR", "NOT", "DIFF", "DIFF1", "ANDOR", "ONE"];
+        assert_eq!(tokens(&operation), operations);
+        let substr = find(b"substr").unwrap().docs;
+        assert_eq!(substr.deprecated, Some(("2.0.0", "`GETRANGE`")));
+    }
+}

@@ -1,0 +1,383 @@
+//! Functions in Lua, which the server stores: `FCALL FCALL_RO FUNCTION`.
+//!
+//! All nodes of a sharded cluster share the libraries, but its clients send each change to every
+//! master. So a change that is already made succeeds there.
+
+use std::sync::Arc;
+
+use aryavarth_acl::spec::arg;
+use aryavarth_base::clock;
+use aryavarth_base::containment::contain;
+use aryavarth_commands::help;
+use aryavarth_commands::keywords::is_flush_mode;
+use aryavarth_keyspace::Data;
+use aryavarth_keyspace::error::{CommandError, CommandResult, clipped};
+use aryavarth_lua::Library;
+use aryavarth_resp::{Args, Reply};
+use aryavarth_types::catalog::{self, Entry, IfExists};
+use aryavarth_types::{glob, integer, rdb};
+
+use super::{FLAGS, check_count};
+use crate::catalog::Catalog;
+use crate::command::Command;
+use crate::command::registry::RESOLVER;
+use crate::run::ServerContext;
+use crate::run::script::{Program, run};
+use crate::scripting::functions::{Libraries, Loaded, Origin};
+use crate::scripting::running::Kind;
+use crate::search::permission::Permissions;
+use crate::server::Server;
+
+/// The flags of commands that change libraries. They wait for the log, which a transaction cannot.
+const CHANGE: &str = "write noscript no_multi";
+const TO_ALL: &[&str] = &["request_policy:all_shards", "response_policy:all_succeeded"];
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("fcall", call)
+        .arity(-3)
+        .flags(FLAGS)
+        .counted_keys(2, 1, "RW access update")
+        .docs(
+            "Runs a stored Lua function as one atomic step",
+            "7.0.0",
+            "That of the Lua code, and of the commands that it calls",
+        )
+        .arguments(ARGUMENTS),
+    Command::new("fcall_ro", call)
+        .arity(-3)
+        .flags("readonly")
+        .flags(FLAGS)
+        .counted_keys(2, 1, "RO access")
+        .docs(
+            "Runs a stored Lua function that has the flag no-writes",
+            "7.0.0",
+            "That of the Lua code, and of the commands that it calls",
+        )
+        .arguments(ARGUMENTS),
+    Command::container("function", SUBCOMMANDS).docs(
+        "Manages the stored libraries of Lua functions",
+        "7.0.0",
+        "See each subcommand",
+    ),
+];
+
+const ARGUMENTS: &[arg::Argument] = &[
+    arg::string("function"),
+    arg::NUMKEYS,
+    arg::KEY.optional().multiple(),
+    arg::string("arg").optional().multiple(),
+];
+
+const SUBCOMMANDS: &[Command] = &[
+    Command::new("function|load", load)
+        .arity(-3)
+        .flags(CHANGE)
+        .flags("denyoom")
+        .tips(TO_ALL)
+        .docs(
+            "Compiles and stores a library; REPLACE overwrites one of the same name",
+            "7.0.0",
+            "O(N) for N bytes of all libraries",
+        )
+        .arguments(&[arg::token("replace", "REPLACE").optional(), arg::string("function-code")]),
+    Command::new("function|delete", delete)
+        .arity(3)
+        .flags(CHANGE)
+        .tips(TO_ALL)
+        .docs("Removes one library", "7.0.0", "O(N) for N bytes of all libraries")
+        .arguments(&[arg::string("library-name")]),
+    Command::new("function|flush", flush)
+        .arity(-2)
+        .flags(CHANGE)
+        .tips(TO_ALL)
+        .docs("Removes every library", "7.0.0", "O(N) for N bytes of all libraries")
+        .arguments(&[arg::one_of(
+            "async",
+            &[arg::token("async", "ASYNC"), arg::token("sync", "SYNC")],
+        )
+        .optional()]),
+    Command::new("function|list", list)
+        .arity(-2)
+        .flags("noscript")
+        .tips(&["nondeterministic_output_order"])
+        .docs(
+            "Describes the libraries and their functions; WITHCODE adds the source",
+            "7.0.0",
+            "O(N) for N bytes of all libraries",
+        )
+        .arguments(&[
+            arg::string("library-name-pattern").token("LIBRARYNAME").optional(),
+            arg::token("withcode", "WITHCODE").optional(),
+        ]),
+    Command::new("function|dump", dump_all).arity(2).flags("noscript").docs(
+        "Encodes all libraries as a payload for FUNCTION RESTORE",
+        "7.0.0",
+        "O(N) for N bytes of all libraries",
+    ),
+    Command::new("function|restore", restore)
+        .arity(-3)
+        .flags(CHANGE)
+        .flags("denyoom")
+        .tips(TO_ALL)
+        .docs(
+            "Stores the libraries of a payload; by default, a name in use is an error",
+            "7.0.0",
+            "O(N) for N bytes of all libraries",
+        )
+        .arguments(&[
+            arg::string("serialized-value"),
+            arg::one_of(
+                "policy",
+                &[
+                    arg::token("flush", "FLUSH"),
+                    arg::token("append", "APPEND"),
+                    arg::token("replace", "REPLACE"),
+                ],
+            )
+            .optional(),
+        ]),
+    Command::new("function|stats", stats)
+        .arity(2)
+        .flags("noscript allow_busy")
+        .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
+        .docs(
+            "Names the running function, and counts libraries and functions",
+            "7.0.0",
+            "O(N) for N libraries",
+        ),
+    Command::new("function|kill", kill)
+        .arity(2)
+        .flags("noscript allow_busy")
+        .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
+        .docs("Stops a running function that has not written yet", "7.0.0", "O(1)"),
+    Command::new("function|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .arity(2)
+        .flags("loading stale")
+        .docs("Lists the subcommands of FUNCTION", "7.0.0", "O(1)"),
+];
+
+/// `FCALL function numkeys [key …] [arg …]`, `FCALL_RO …`
+fn call(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let libraries = &cx.catalog()?.libraries;
+    let (library, number) =
+        libraries.find(&args[1]).ok_or(CommandError::text("ERR Function not found"))?;
+    let keys = integer::parse_i64(&args[2])
+        .ok_or(CommandError::text("ERR Bad number of keys provided"))?;
+    let keys = check_count(keys, args)?;
+    run(cx, Program::Function(Arc::clone(library), number), (args, keys), RESOLVER, reply)
+}
+
+/// Changes the libraries on another thread, while the connection waits.
+fn change(
+    cx: &mut ServerContext<'_, '_>,
+    reply: &mut Reply<'_>,
+    change: impl Fn(&Server, &mut Catalog) -> CommandResult + Send + 'static,
+    name: Option<String>,
+) -> CommandResult {
+    let permissions = Permissions::of(cx);
+    cx.offload(reply, move |server, reply| {
+        let change = |all: &mut Catalog| permissions.guard_entries(all, |all| change(server, all));
+        server.catalog.change(&server.data, &server.primary, change)?;
+        match name {
+            Some(name) => reply.bulk(name.as_bytes()),
+            None => reply.ok(),
+        }
+        Ok(())
+    })
+}
+
+/// `FUNCTION LOAD [REPLACE] code`
+fn load(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let last = args.len() - 1;
+    if let Some(unknown) = (2..last).find(|number| !args.is(*number, "REPLACE")) {
+        let unknown = clipped(&args[unknown]);
+        return Err(CommandError::because(format!("Unknown option given: {unknown}")));
+    }
+    let code = args[last].to_vec();
+    let wanted = if last > 2 { IfExists::Replace } else { IfExists::Refuse };
+    let library = Library::new(&code).map_err(CommandError::because)?;
+    let (name, origin) = (library.name().to_owned(), Origin::of(cx.session.sender()));
+    let check_client = cx.data().work().client_check();
+    let add = move |server: &Server, catalog: &mut Catalog| {
+        check_client()?;
+        check_not_closing(&server.data)?;
+        let entry = rdb::entry_of_library(code.clone());
+        let if_exists = policy(&server.data, &catalog.libraries, &entry, wanted);
+        catalog.add(&server.config, &entry, if_exists, origin)
+    };
+    change(cx, reply, add, Some(name))
+}
+
+/// Each library may run for half a second, and a shutdown must not wait for many of them.
+fn check_not_closing(data: &Data) -> CommandResult {
+    match data.shutdown().is_closing() {
+        true => Err(CommandError::retry("TRYAGAIN The server stops; no library was loaded")),
+        false => Ok(()),
+    }
+}
+
+/// A client may have sent the same library to another master first.
+fn policy(data: &Data, libraries: &Libraries, entry: &Entry, wanted: IfExists) -> IfExists {
+    let Entry::Library(code) = entry else { return wanted };
+    let is_repeated = data.is_sharded() && libraries.iter().any(|it| it.library.code() == code);
+    if is_repeated { IfExists::Replace } else { wanted }
+}
+
+/// `FUNCTION DELETE library`
+fn delete(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let name = String::from_utf8_lossy(&args[2]).into_owned();
+    let remove = move |server: &Server, catalog: &mut Catalog| {
+        let removed = catalog.libraries.remove(&name) || server.data.is_sharded();
+        if removed { Ok(()) } else { Err(CommandError::text("ERR Library not found")) }
+    };
+    change(cx, reply, remove, None)
+}
+
+/// `FUNCTION FLUSH [ASYNC|SYNC]`
+fn flush(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    if args.len() > 3 {
+        return Err(CommandError::wrong_subcommand("FUNCTION", &args[1]));
+    }
+    if !is_flush_mode(args.from(2)) {
+        return Err(CommandError::text("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
+    }
+    let clear = |_: &Server, catalog: &mut Catalog| {
+        catalog.libraries = Libraries::default();
+        Ok::<_, CommandError>(())
+    };
+    change(cx, reply, clear, None)
+}
+
+/// `FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]`
+fn list(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let (mut pattern, mut with_code, mut number) = (None, false, 2);
+    while number < args.len() {
+        if !with_code && args.is(number, "WITHCODE") {
+            with_code = true;
+        } else if pattern.is_none() && args.is(number, "LIBRARYNAME") {
+            number += 1;
+            let missing = CommandError::text("ERR library name argument was not given");
+            let name = args.get(number).ok_or(missing)?;
+            pattern = Some(glob::Pattern::of_client(&name.to_ascii_lowercase())?);
+        } else {
+            let unknown = clipped(&args[number]);
+            return Err(CommandError::because(format!("Unknown argument {unknown}")));
+        }
+        number += 1;
+    }
+    let libraries = &cx.catalog()?.libraries;
+    let is_shown = |loaded: &&Arc<Loaded>| {
+        let name = loaded.library.name().to_ascii_lowercase();
+        pattern.as_ref().is_none_or(|pattern| pattern.matches(name.as_bytes()))
+    };
+    let shown: Vec<&Arc<Loaded>> = libraries.iter().filter(is_shown).collect();
+    reply.array(shown.len());
+    shown.into_iter().for_each(|loaded| write_library(reply, loaded, with_code));
+    Ok(())
+}
+
+fn write_library(reply: &mut Reply<'_>, loaded: &Loaded, with_code: bool) {
+    reply.map(if with_code { 4 } else { 3 });
+    reply.field("library_name").bulk(loaded.library.name().as_bytes());
+    reply.field("engine").bulk(b"LUA");
+    reply.field("functions").array(loaded.functions.len());
+    for function in &loaded.functions {
+        reply.map(3);
+        reply.field("name").bulk(function.name.as_bytes());
+        reply.field("description").bulk_or_null(function.description.as_deref().map(str::as_bytes));
+        reply.field("flags").set(function.flags.names().count());
+        function.flags.names().for_each(|name| reply.simple(name));
+    }
+    if with_code {
+        reply.field("library_code").bulk(loaded.library.code());
+    }
+}
+
+/// `FUNCTION DUMP`
+fn dump_all(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let catalog = cx.catalog()?;
+    cx.offload(reply, move |_, reply| {
+        let entries: Vec<Entry> = catalog.libraries.loaded_entries().collect();
+        reply.bulk(&rdb::encode_functions(&entries));
+        Ok(())
+    })
+}
+
+/// `FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]`
+fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let (flushes, replaces) = (args.is(3, "FLUSH"), args.is(3, "REPLACE"));
+    if args.len() > 4 {
+        return Err(CommandError::wrong_subcommand("FUNCTION", &args[1]));
+    }
+    if args.len() == 4 && !flushes && !replaces && !args.is(3, "APPEND") {
+        return Err(CommandError::text(
+            "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
+        ));
+    }
+    let payload = args[2].to_vec();
+    // Backups and the stream for replicas bring the whole catalog. A client means only functions.
+    let origin = Origin::of(cx.session.sender());
+    let is_whole = cx.session.sender().is_trusted();
+    let wanted = if replaces { IfExists::Replace } else { IfExists::Refuse };
+    let check_client = cx.data().work().client_check();
+    let add = move |server: &Server, catalog: &mut Catalog| {
+        let entries = contain("payload of FUNCTION RESTORE", || match is_whole {
+            true => catalog::decode(&payload),
+            false => rdb::decode_functions(&payload, catalog::MAX_BYTES),
+        })?;
+        match (flushes, is_whole) {
+            (true, true) => *catalog = Catalog::default(),
+            (true, false) => catalog.libraries = Libraries::default(),
+            (false, _) => {}
+        }
+        for entry in entries.map_err(CommandError::because)? {
+            let wanted = if flushes && entry.is_index() { IfExists::Replace } else { wanted };
+            let if_exists = policy(&server.data, &catalog.libraries, &entry, wanted);
+            if let Entry::Library(code) = &entry {
+                let library = Library::new(code).map_err(CommandError::because)?;
+                let name = library.name();
+                if if_exists == IfExists::Refuse && catalog.libraries.has(name) {
+                    return Err(CommandError::because(format!("Library {name} already exists")));
+                }
+            }
+            check_client()?;
+            check_not_closing(&server.data)?;
+            catalog.add(&server.config, &entry, if_exists, origin)?;
+        }
+        Ok(())
+    };
+    change(cx, reply, add, None)
+}
+
+/// `FUNCTION STATS`
+fn stats(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let libraries = &cx.catalog()?.libraries;
+    reply.map(2);
+    reply.bulk(b"running_script");
+    match cx.server().scripting.running.oldest() {
+        None => reply.null(),
+        Some(running) => {
+            let words = running.request.args();
+            reply.map(3);
+            reply.field("name").bulk(running.name.as_bytes());
+            reply.field("command").bulks(words.iter());
+            reply.bulk(b"duration_ms");
+            let took = clock::monotonic().saturating_sub(running.since);
+            reply.integer(took.as_millis() as i64);
+        }
+    }
+    reply.field("engines").map(1);
+    reply.field("LUA").map(2);
+    reply.field("libraries_count").count(libraries.iter().len());
+    reply
+        .field("functions_count")
+        .count(libraries.iter().map(|loaded| loaded.functions.len()).sum());
+    Ok(())
+}
+
+/// `FUNCTION KILL`
+fn kill(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    cx.server().scripting.running.kill(Kind::Function)?;
+    reply.ok();
+    Ok(())
+}

@@ -1,0 +1,56 @@
+//! `FT.CONFIG`: the old names of the settings of searches.
+
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_resp::{Args, OwnedRequest, Protocol, Reply};
+use aryavarth_settings::{SEARCH_NAMES, search_setting};
+
+use crate::cluster_wide::edit::Author;
+use crate::cluster_wide::settings;
+use crate::command::Command;
+use crate::command::server::config;
+use crate::run::ServerContext;
+
+pub(crate) const COMMANDS: &[Command] = &[Command::new("ft.config", run)
+    .arity(-3)
+    .flags("admin noscript no_multi")
+    .categories("dangerous")
+    .docs("GET or SET: reads or changes a setting of searches", "8.0.0", "O(1)")
+    .deprecated("8.0.0", "`CONFIG` with the settings `search-*`")];
+
+/// `FT.CONFIG GET name|*`, `FT.CONFIG SET name value`
+fn run(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    if args.is(1, "SET") && args.len() == 4 {
+        let setting = search_setting(&args[2])
+            .ok_or(CommandError::text("Invalid option: FT.CONFIG GET * lists the options"))?;
+        // Clients send it to one node, but their searches to any.
+        if cx.server().data.is_sharded() {
+            let values =
+                cx.server().config.current().to_shared(&[(setting.as_bytes(), &args[3])])?;
+            let author = Author::new(cx.session, cx.spec);
+            return cx.offload_ok(reply, move |server| settings::set(server, &author, &values));
+        }
+        let words = OwnedRequest::of([&args[0], &args[1], setting.as_bytes(), &args[3]]);
+        return config::set(cx, words.args(), reply);
+    }
+    if !args.is(1, "GET") || args.len() != 3 {
+        return Err(CommandError::Syntax);
+    }
+    let config = cx.server().config.current();
+    let is_asked = |name| args.is(2, name) || args.is(2, "*");
+    let shown: Vec<_> = SEARCH_NAMES.iter().filter(|(name, _)| is_asked(name)).collect();
+    let is_map = reply.protocol() == Protocol::Three;
+    if is_map {
+        reply.map(shown.len())
+    } else {
+        reply.array(shown.len())
+    }
+    for (name, setting) in shown {
+        if !is_map {
+            reply.array(2);
+        }
+        reply.simple(name);
+        let value = config.shown(setting);
+        reply.bulk(if value == "-1" { b"unlimited" } else { value.as_bytes() });
+    }
+    Ok(())
+}

@@ -1,0 +1,354 @@
+//! Creates, changes and drops indexes. The commands whose names have `_` are those that a Redis sends to
+//! its replicas.
+
+use std::sync::Arc;
+
+use aryavarth_indexer::{Definition, command_error};
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_query::{SearchError, separator_before};
+use aryavarth_resp::{Args, OwnedRequest, Reply, cmd};
+use aryavarth_topology::Database;
+use aryavarth_types::catalog::IfExists;
+
+use super::{IfMissing, UNKNOWN, find};
+use crate::catalog::{Catalog, INDEX_EXISTS, index_of_arguments};
+use crate::command::Command;
+use crate::proxy::replay;
+use crate::run::{ServerContext, ServerHandler};
+use crate::scripting::functions::Origin;
+use crate::search::call::call_of;
+use crate::search::permission::{Permissions, check_access};
+use crate::search::request::{DuringSearch, SearchRequest};
+
+const SCAN: &str = "O(1); the index then reads all keys in the background";
+
+pub(crate) const COMMANDS: &[Command] = &[
+    changing("ft.create", create, -5).flags("denyoom").docs(
+        "Creates a search index",
+        "8.0.0",
+        SCAN,
+    ),
+    changing("ft.alter", alter, -6).flags("denyoom").docs("Adds fields to an index", "8.0.0", SCAN),
+    changing("ft.dropindex", drop_index, -2).about_all_keys().docs(
+        "Removes an index; with DD also its keys",
+        "8.0.0",
+        "O(1), or O(N) for N keys",
+    ),
+    changing("ft.drop", drop_index, -2)
+        .about_all_keys()
+        .docs("Removes an index, and its keys unless KEEPDOCS follows", "8.0.0", "O(N) for N keys")
+        .deprecated("8.0.0", "`FT.DROPINDEX`"),
+    Command::new("ft.del", delete_key)
+        .only_removes()
+        .arity(-3)
+        .flags("write")
+        .key(2, "RM delete")
+        .docs("Deletes a key, if the index exists", "8.0.0", "O(1)")
+        .deprecated("8.0.0", "`DEL`"),
+    changing("ft.aliasadd", add_alias, 3).docs("Gives an index another name", "8.0.0", "O(1)"),
+    changing("ft.aliasupdate", add_alias, 3).docs("Moves an alias to an index", "8.0.0", "O(1)"),
+    changing("ft.aliasdel", remove_alias, 2).docs("Removes an alias", "8.0.0", "O(1)"),
+    Command::new("ft._list", list).arity(1).flags("readonly").docs(
+        "Names all indexes",
+        "8.0.0",
+        "O(N) for N indexes",
+    ),
+    Command::new("ft._check", check).arity(-3).flags("readonly").docs(
+        "For `aryavarth migrate`: fails if FT.CREATE would refuse the definition",
+        "8.0.0",
+        "O(1)",
+    ),
+    Command::new("ft._dump", dump).arity(1).flags("readonly noscript").docs(
+        "For `aryavarth export`: the definitions of all indexes",
+        "8.0.0",
+        "O(N) for N indexes",
+    ),
+    changing("ft._restore", restore, -4).flags("denyoom no_multi").docs(
+        "For `aryavarth import` and backups: adds a definition of FT._DUMP",
+        "8.0.0",
+        SCAN,
+    ),
+    changing("ft._createifnx", create, -5).docs("As FT.CREATE, for a replica", "8.0.0", SCAN),
+    changing("ft._alterifnx", alter, -6).docs("As FT.ALTER, for a replica", "8.0.0", SCAN),
+    changing("ft._dropindexifx", drop_index, -2).about_all_keys().docs(
+        "As FT.DROPINDEX, for a replica",
+        "8.0.0",
+        "O(1)",
+    ),
+    changing("ft._dropifx", drop_index, -2).about_all_keys().docs(
+        "As FT.DROP, for a replica",
+        "8.0.0",
+        "O(1)",
+    ),
+    changing("ft._aliasaddifnx", add_alias, 3).docs(
+        "As FT.ALIASADD, for a replica",
+        "8.0.0",
+        "O(1)",
+    ),
+    changing("ft._aliasdelifx", remove_alias, 2).docs(
+        "As FT.ALIASDEL, for a replica",
+        "8.0.0",
+        "O(1)",
+    ),
+];
+
+const fn changing(name: &'static str, run: ServerHandler, arity: i32) -> Command {
+    Command::new(name, run).arity(arity).flags("write noscript")
+}
+
+/// Whether the command is one for a replica, which may get it twice.
+fn is_repeatable(cx: &ServerContext<'_, '_>) -> bool {
+    cx.spec.name.starts_with("ft._")
+}
+
+/// Changes the definitions on another thread, and replies `OK` once that is durable.
+/// A transaction changes its own copy, which commits with it.
+fn change(
+    cx: &mut ServerContext<'_, '_>,
+    reply: &mut Reply<'_>,
+    change: impl Fn(&mut Catalog) -> CommandResult + Send + 'static,
+) -> CommandResult {
+    let permissions = Permissions::of(cx);
+    let change = move |catalog: &mut Catalog| permissions.guard(catalog, &change);
+    if cx.mode == Mode::Single {
+        return cx.offload_ok(reply, |server| {
+            server.catalog.change(&server.data, &server.primary, change)
+        });
+    }
+    let own =
+        cx.turn.unit.catalog().ok_or(CommandError::text("ERR an index cannot be changed here"))?;
+    // A command that fails changes nothing.
+    let mut changed = Catalog::clone(own);
+    change(&mut changed)?;
+    *own = Arc::new(changed);
+    reply.ok();
+    Ok(())
+}
+
+/// Parses the arguments of `FT.CREATE`.
+fn parse(args: Args<'_>) -> Result<Definition, CommandError> {
+    // Before they are copied.
+    Definition::check_length(args).map_err(command_error)?;
+    Definition::new(&args[1], OwnedRequest::copy(args.from(2))).map_err(command_error)
+}
+
+/// `FT.CREATE index [option …] SCHEMA field …`
+fn create(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let definition = parse(args)?;
+    check_access(cx, &definition)?;
+    // A change would replace stored functions that are invalid.
+    cx.catalog()?;
+    // Only a source may replace an index: a client may lack permission for the old one.
+    let may_replace = cx.session.sender().is_trusted();
+    let (is_repeatable, kept) = (is_repeatable(cx), cx.server().search.find(&definition));
+    change(cx, reply, move |catalog| {
+        match catalog.find_index(&definition.name) {
+            Some(_) if !is_repeatable => return Err(INDEX_EXISTS),
+            Some(known) if known.id == definition.id => return Ok(()),
+            Some(_) if !may_replace => return Err(INDEX_EXISTS),
+            _ => {}
+        }
+        kept.iter().for_each(|index| index.retry());
+        catalog.add_index(definition.clone())
+    })
+}
+
+/// `FT._CHECK index [option …] SCHEMA field …`
+fn check(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    parse(args)?;
+    reply.ok();
+    Ok(())
+}
+
+/// `FT.ALTER index SCHEMA ADD field …`
+fn alter(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let (name, is_repeatable) = (find(cx, &args[1], UNKNOWN)?.name.clone(), is_repeatable(cx));
+    if args.is(2, "SKIPINITIALSCAN") {
+        return Err(CommandError::text("ERR SKIPINITIALSCAN is not supported"));
+    }
+    if !args.is(2, "SCHEMA") || !args.is(3, "ADD") {
+        return Err(CommandError::text("ALTER must be followed by SCHEMA ADD"));
+    }
+    Definition::check_length(args).map_err(command_error)?;
+    let separator = separator_before(&args[4]).iter().map(|word| word.as_bytes());
+    let fields = OwnedRequest::of(separator.chain(args.from(4).iter()));
+    change(cx, reply, move |catalog| {
+        let old = catalog.find_index(&name).ok_or_else(|| UNKNOWN.error(&name))?;
+        let words = OwnedRequest::of(old.words.args().iter().chain(fields.args().iter()));
+        match Definition::new(&name, words) {
+            Ok(new) => catalog.add_index(Definition { aliases: old.aliases.clone(), ..new }),
+            Err(SearchError::DuplicateField(_)) if is_repeatable => Ok(()),
+            Err(why) => Err(command_error(why)),
+        }
+    })
+}
+
+/// `FT.DROPINDEX index [DD]`, `FT.DROP index [KEEPDOCS]`
+fn drop_index(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let is_old = matches!(cx.spec.name, "ft.drop" | "ft._dropifx");
+    let removes_keys = match args.get(2).map(<[u8]>::to_ascii_uppercase).as_deref() {
+        _ if args.len() > 3 => return Err(CommandError::Syntax),
+        None | Some(b"") => is_old,
+        Some(b"DD") => true,
+        Some(b"KEEPDOCS" | b"_FORCEKEEPDOCS") => false,
+        Some(_) => return Err(CommandError::Syntax),
+    };
+    if is_repeatable(cx) && cx.catalog()?.find_index(&args[1]).is_none() {
+        reply.ok();
+        return Ok(());
+    }
+    let definition = find(cx, &args[1], IfMissing::Text("Unknown Index name"))?;
+    let name = definition.name.clone();
+    let forget = move |catalog: &mut Catalog| {
+        catalog.indexes.remove(&name);
+        Ok(())
+    };
+    // A Redis sends its replicas the removal of each key.
+    if !removes_keys || is_repeatable(cx) && cx.session.sender().is_trusted() {
+        return change(cx, reply, forget);
+    }
+    let permissions = Permissions::of(cx);
+    permissions.check_change(&definition)?;
+    let (call, words) = (call_of(cx, &definition)?, OwnedRequest::of([&b"FT.DROPINDEX"[..], b""]));
+    let search = SearchRequest { call, definition, words };
+    if cx.mode == Mode::Transaction {
+        let keys = search.names(cx.server(), &search.begin(cx.server())?)?;
+        cx.data().limits().check_all(keys.iter().map(|key| (&**key, 0)))?;
+        change(cx, reply, forget)?;
+        keys.iter().for_each(|key| cx.data().remove(key));
+        return Ok(());
+    }
+    // The keys first, so that the command can be repeated after a failure.
+    cx.offload_ok(reply, move |server| {
+        let keys = search.names(server, &search.begin(server)?)?;
+        let running = search.begin(server)?.without_limits();
+        let host = running.host();
+        let applier = replay::applier(server, Database::FIRST, DuringSearch(&host));
+        let mut applier = applier.map_err(CommandError::because)?;
+        for batch in keys.chunks(1000) {
+            batch.iter().for_each(|key| applier.add(&cmd("DEL").arg(key), 0));
+            if let Some(refused) = applier.flush(0).map_err(CommandError::because)?.pop() {
+                return Err(CommandError::new(refused.error));
+            }
+        }
+        let forget = |catalog: &mut Catalog| permissions.guard(catalog, &forget);
+        server.catalog.change(&server.data, &server.primary, forget)
+    })
+}
+
+/// `FT.DEL index key [DD]`. As in Redis, it deletes the key also without `DD`.
+fn delete_key(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    if args.len() > 3 + usize::from(args.is(3, "DD")) {
+        return Err(CommandError::Syntax);
+    }
+    find(cx, &args[1], UNKNOWN)?;
+    let exists = cx.data().exists(&args[2])?;
+    if exists {
+        cx.data().remove(&args[2]);
+    }
+    reply.integer(i64::from(exists));
+    Ok(())
+}
+
+/// `FT.ALIASADD alias index`, `FT.ALIASUPDATE alias index`
+fn add_alias(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    const MISSING: IfMissing = IfMissing::Text("Unknown index name (or name is an alias itself)");
+    if find(cx, &args[2], MISSING)?.name != args[2] {
+        return Err(MISSING.error(b""));
+    }
+    Definition::check_name(&args[1]).map_err(command_error)?;
+    let (alias, name, may_move) =
+        (args[1].to_vec(), args[2].to_vec(), cx.spec.name != "ft.aliasadd");
+    change(cx, reply, move |catalog| {
+        if catalog.indexes.contains_key(&alias) {
+            return Err(CommandError::text("Alias conflicts with an existing index name"));
+        }
+        if take_alias(catalog, &alias) && !may_move {
+            return Err(CommandError::text("Alias already exists"));
+        }
+        let definition = catalog.indexes.get_mut(&name).ok_or_else(|| MISSING.error(&name))?;
+        Arc::make_mut(definition).aliases.insert(alias.clone());
+        catalog.check_indexes()
+    })
+}
+
+/// `FT.ALIASDEL alias`
+fn remove_alias(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    const MISSING: IfMissing = IfMissing::Text("Alias does not exist");
+    let (alias, is_repeatable) = (args[1].to_vec(), is_repeatable(cx));
+    if !(is_repeatable && cx.session.sender().is_trusted()) {
+        find(cx, &alias, MISSING)?;
+    }
+    change(cx, reply, move |catalog| match take_alias(catalog, &alias) || is_repeatable {
+        true => Ok(()),
+        false => Err(MISSING.error(&alias)),
+    })
+}
+
+/// Removes an alias. Returns whether an index had it.
+fn take_alias(catalog: &mut Catalog, alias: &[u8]) -> bool {
+    let owner = catalog.indexes.values_mut().find(|it| it.aliases.contains(alias));
+    owner.is_some_and(|definition| Arc::make_mut(definition).aliases.remove(alias))
+}
+
+/// `FT._DUMP`
+fn dump(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let catalog = cx.catalog()?;
+    let permissions = Permissions::of(cx);
+    cx.offload(reply, move |_, reply| {
+        // A part of the definitions would look like all.
+        catalog.indexes.values().try_for_each(|index| permissions.check_read(index))?;
+        reply.array(catalog.indexes.len());
+        for index in catalog.indexes.values() {
+            reply.bulks(index.to_entry().to_arguments().iter().map(Vec::as_slice));
+        }
+        Ok(())
+    })
+}
+
+/// `FT._RESTORE APPEND|REPLACE index count [alias …] [option …] SCHEMA field …`
+fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let mut policies = [IfExists::Refuse, IfExists::Replace].into_iter();
+    let if_exists = policies.find(|it| args.is(1, it.word())).ok_or(CommandError::Syntax)?;
+    let entry = index_of_arguments(args.from(2))?;
+    let permissions = Permissions::of(cx);
+    cx.offload_ok(reply, move |server| {
+        // A change would replace a stored catalog that is invalid.
+        server.catalog.current(&server.data)?;
+        server.catalog.change(&server.data, &server.primary, |catalog| {
+            permissions.guard_entries(catalog, |it| {
+                it.add(&server.config, &entry, if_exists, Origin::Client)
+            })
+        })
+    })
+}
+
+/// `FT._LIST`
+fn list(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let catalog = cx.catalog()?;
+    reply.set(catalog.indexes.len());
+    for name in catalog.indexes.keys() {
+        match str::from_utf8(name) {
+            Ok(text) if !text.contains(['\r', '\n']) => reply.simple(text),
+            _ => reply.bulk(name),
+        }
+    }
+    Ok(())
+}

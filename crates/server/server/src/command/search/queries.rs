@@ -1,0 +1,221 @@
+//! Reads indexes. Each command runs on another thread; in a sharded cluster, it asks all shards.
+
+use std::sync::Arc;
+
+use aryavarth_base::containment::contain;
+use aryavarth_indexer::{Definition, answer_for, command_error};
+use aryavarth_keyspace::Sender;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_query::{
+    Defaults, Kind, Part, SearchError, write_field_list, write_rows, write_search, write_timed_out,
+};
+use aryavarth_resp::{Args, OwnedRequest, Reply, Value};
+use aryavarth_search_index::{Counts, Info};
+use aryavarth_settings::OnTimeout;
+use aryavarth_types::catalog;
+use aryavarth_types::integer::parse_i64;
+
+use super::{IfMissing, find};
+use crate::command::Command;
+use crate::run::{ServerContext, ServerHandler};
+use crate::search::request::{MALFORMED, SearchRequest, ask, ask_shards, defaults};
+use crate::server::Server;
+
+const MATCHES: &str = "O(N) for N documents that match";
+
+pub(crate) const COMMANDS: &[Command] = &[
+    reading("ft.search", query, -3).docs(
+        "Finds documents by text, tags, numbers, places and vectors",
+        "8.0.0",
+        MATCHES,
+    ),
+    reading("ft.aggregate", query, -3).docs(
+        "Groups, sorts and transforms the documents of a query",
+        "8.0.0",
+        MATCHES,
+    ),
+    reading("ft.cursor", cursor, -4).docs(
+        "READ returns the next rows of an aggregation; DEL ends it",
+        "8.0.0",
+        "O(N) for N rows",
+    ),
+    reading("ft.info", info, 2).docs("Describes an index, once it has all keys", "8.0.0", "O(1)"),
+    reading("ft.tagvals", tags, 3).docs(
+        "Lists the distinct tags of a field",
+        "8.0.0",
+        "O(N) for N tags",
+    ),
+    reading("ft.mget", get, -3)
+        .docs("Returns the fields of indexed keys", "8.0.0", "O(N) for N keys")
+        .deprecated("8.0.0", "`HGETALL`"),
+    // Without the category, it gets another thread than the search that waits for it.
+    Command::new("ft._part", part)
+        .arity(-5)
+        .flags("readonly noscript no_multi")
+        .categories("dangerous")
+        .docs("For nodes of a cluster: answers a search for some shards", "8.0.0", MATCHES),
+];
+
+const fn reading(name: &'static str, run: ServerHandler, arity: i32) -> Command {
+    Command::new(name, run).arity(arity).flags("readonly").about_all_keys()
+}
+
+/// `FT.SEARCH index query [option …]`, `FT.AGGREGATE index query [step …]`
+fn query(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let definition = find(cx, &args[1], IfMissing::NoSuchIndex)?;
+    let owner = cx.session.login().clone();
+    ask(cx, (definition, args), reply, |search, server, reply| {
+        let words = search.words.args();
+        let (request, running) = search.parse(words, server, defaults(server))?;
+        let found = match search.find(server, (words, &request), &running) {
+            // The error may be that of another node, so only its text is known.
+            Err(error)
+                if server.config.current().search_on_timeout == OnTimeout::Return
+                    && error.to_string() == SearchError::Timeout.to_string() =>
+            {
+                write_timed_out(&request, reply);
+                return Ok(());
+            }
+            outcome => outcome?,
+        };
+        match (&request.kind, request.cursor()) {
+            (Kind::Search(listing), _) => {
+                contain("results", || write_search(listing, &found, reply))?
+            }
+            (Kind::Aggregate(_), None) => {
+                contain("results", || write_rows(found.total, &found.rows, reply))?
+            }
+            (Kind::Aggregate(_), Some(options)) => {
+                let cursor = (search.definition.scope(), options);
+                server.search.cursors.open(&server.data, cursor, owner, found, reply)?;
+            }
+        }
+        Ok(())
+    })
+}
+
+/// `FT.CURSOR READ index cursor [COUNT count]`, `FT.CURSOR DEL index cursor`
+fn cursor(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let index = find(cx, &args[2], IfMissing::NoSuchIndex)?;
+    let id = parse_i64(&args[3]).ok_or(CommandError::text("Bad cursor ID"))? as u64;
+    let (name, reader) = ((index.scope(), id), cx.session.login().clone());
+    if args.is(1, "DEL") && args.len() == 4 {
+        return cx.offload_ok(reply, move |server| server.search.cursors.remove(name, &reader));
+    }
+    let count = match args.len() {
+        4 if args.is(1, "READ") => None,
+        6 if args.is(1, "READ") && args.is(4, "COUNT") => {
+            let count = parse_i64(&args[5]).and_then(|count| usize::try_from(count).ok());
+            Some(count.ok_or(CommandError::NotAnInteger)?).filter(|count| *count > 0)
+        }
+        _ => return Err(CommandError::Syntax),
+    };
+    cx.offload(reply, move |server, reply| server.search.cursors.read(name, &reader, count, reply))
+}
+
+/// `FT.INFO index`
+fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let definition = find(cx, &args[1], IfMissing::NotFound)?;
+    ask(cx, (definition, args), reply, |search, server, reply| {
+        let Definition { name, schema, .. } = &*search.definition;
+        match describe(search, server, reply) {
+            // An operator needs the description most when an index of this node or another lacks memory.
+            Err(error) if error.to_string().starts_with("OOM ") => {
+                Info::of_empty(name, schema, &error.to_string(), reply.protocol()).write(reply);
+                Ok(())
+            }
+            outcome => outcome,
+        }
+    })
+}
+
+fn describe(search: &SearchRequest, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
+    let (SearchRequest { definition, words, .. }, running) = (search, search.begin(server)?);
+    let add = |sum: Counts, part: &Value| match part.elements() {
+        [Value::Integer(indexed), Value::Integer(failed)] => Ok(Counts {
+            indexed: sum.indexed + *indexed as u64,
+            failed: sum.failed + *failed as u64,
+        }),
+        _ => Err(MALFORMED),
+    };
+    let parts = ask_shards(server, definition, words.args(), &running.host())?;
+    let counts = parts.map(|parts| parts.iter().try_fold(Counts::default(), add)).transpose()?;
+    let info = running.read(&server.search, definition, |index, _| {
+        let counts = counts.map_or_else(|| index.counts(Part::Whole), Ok)?;
+        Ok(Info::of(&definition.name, index, counts, reply.protocol()))
+    })?;
+    info.write(reply);
+    Ok(())
+}
+
+/// `FT.TAGVALS index field`
+fn tags(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let definition = find(cx, &args[1], IfMissing::NoSuchIndex)?;
+    ask(cx, (definition, args), reply, |search, server, reply| {
+        let running = search.begin(server)?;
+        let tags = search.names(server, &running)?;
+        reply.set(tags.len());
+        tags.iter().for_each(|tag| reply.bulk(tag));
+        Ok(())
+    })
+}
+
+/// `FT.MGET index key …`
+fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let definition = find(cx, &args[1], IfMissing::NoSuchIndex)?;
+    ask(cx, (definition, args), reply, |search, server, reply| {
+        let keys = search.words.args().from(2);
+        let count = keys.len().to_string();
+        let start =
+            ["FT.SEARCH", "", "*", "LIMIT", "0", &count, "INKEYS", &count].map(str::as_bytes);
+        let words = OwnedRequest::of(start.into_iter().chain(keys.iter()));
+        let defaults = Defaults { max_search_results: usize::MAX, ..defaults(server) };
+        let (request, running) = search.parse(words.args(), server, defaults)?;
+        let mut rows = search.find(server, (words.args(), &request), &running)?.rows;
+        rows.sort_by(|one, other| one.key.cmp(&other.key));
+        reply.array(keys.len());
+        for key in keys.iter() {
+            match rows.binary_search_by(|row| row.key.as_slice().cmp(key)) {
+                Ok(place) => write_field_list(&rows[place], reply),
+                Err(_) => reply.null(),
+            }
+        }
+        Ok(())
+    })
+}
+
+/// `FT._PART definition count word … shard …`
+fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    if cx.session.sender() != Sender::Node {
+        return Err(CommandError::text("ERR only the nodes of a cluster send FT._PART"));
+    }
+    let count = parse_i64(&args[2]).and_then(|count| usize::try_from(count).ok());
+    let count = count.filter(|count| (2..args.len() - 3).contains(count)).ok_or(MALFORMED)?;
+    let entries = catalog::decode(&args[1]).map_err(|_| MALFORMED)?;
+    let [catalog::Entry::Index(entry)] = &entries[..] else { return Err(MALFORMED) };
+    let definition = Arc::new(Definition::of_entry(entry).map_err(command_error)?);
+    ask(cx, (definition, args.from(3)), reply, move |search, server, reply| {
+        let (words, shards) = search.words.args().split_at(count);
+        let (indexer, definition) = (&server.search, &search.definition);
+        answer_for(&server.data, shards, |part, queues| {
+            if words.is(0, "FT.SEARCH") || words.is(0, "FT.AGGREGATE") {
+                // The settings of the node that asks are among the words.
+                let (request, running) = search.parse(words, server, Defaults::UNLIMITED)?;
+                let found = running
+                    .of_shards(queues)
+                    .read(indexer, definition, |it, host| it.search(&request, part, host))?;
+                found.encode(reply);
+                return Ok(());
+            }
+            let running = search.begin(server)?.of_shards(queues);
+            if words.is(0, "FT.INFO") {
+                let counts = running.read(indexer, definition, |index, _| index.counts(part))?;
+                reply.array(2);
+                [counts.indexed, counts.failed].into_iter().for_each(|it| reply.integer(it as i64));
+            } else {
+                reply.bulks(search.own_names(server, &running, words, part)?.iter());
+            }
+            Ok(())
+        })
+    })
+}

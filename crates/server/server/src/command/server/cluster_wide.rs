@@ -1,0 +1,142 @@
+//! `CONFIG CLUSTER-SET CLUSTER-UNSET` and `ACL CLUSTER-SETUSER CLUSTER-DELUSER CLUSTER-UNSETUSER`:
+//! settings and users of all nodes. The reply is sent once the reachable nodes have applied the change.
+
+use aryavarth_acl::spec::arg;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_settings::{SetError, shared_name};
+
+use crate::cluster_wide::edit::Author;
+use crate::cluster_wide::{settings, users};
+use crate::command::{Command, registry};
+use crate::run::ServerContext;
+
+const FLAGS: &str = "admin noscript stale no_multi";
+
+pub(super) const SET: Command = Command::new("config|cluster-set", set)
+    .arity(-4)
+    .flags(FLAGS)
+    .docs("Changes settings on all nodes", "7.2.0", "O(N) for N cluster-wide settings and users")
+    .arguments(&[
+        arg::block("parameter_value", &[arg::string("parameter"), arg::string("value")]).multiple()
+    ]);
+
+/// `CONFIG CLUSTER-SET parameter value [parameter value …]`
+fn set(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    require(cx, ["config", "set"])?;
+    if !args.len().is_multiple_of(2) {
+        return Err(CommandError::Syntax);
+    }
+    let pairs: Vec<(&[u8], &[u8])> = args.from(2).pairs().collect();
+    let values = cx.server().config.current().to_shared(&pairs)?;
+    let author = Author::new(cx.session, cx.spec);
+    cx.offload_ok(reply, move |server| settings::set(server, &author, &values))
+}
+
+pub(super) const UNSET: Command = Command::new("config|cluster-unset", unset)
+    .arity(-3)
+    .flags(FLAGS)
+    .docs(
+        "Lets each node use its own values of these settings again",
+        "7.2.0",
+        "O(N) for N cluster-wide settings and users",
+    )
+    .arguments(&[arg::string("parameter").multiple()]);
+
+/// `CONFIG CLUSTER-UNSET parameter [parameter …]`
+fn unset(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    require(cx, ["config", "set"])?;
+    let names: Result<Vec<&str>, SetError> = args.iter().skip(2).map(shared_name).collect();
+    let names = names?;
+    let author = Author::new(cx.session, cx.spec);
+    cx.offload(reply, move |server, reply| {
+        reply.count(settings::unset(server, &author, &names)?);
+        Ok(())
+    })
+}
+
+pub(super) const SET_USER: Command = Command::new("acl|cluster-setuser", set_user)
+    .arity(-3)
+    .flags(FLAGS)
+    .docs(
+        "Applies rules to a user on all nodes",
+        "7.2.0",
+        "O(N) for N cluster-wide settings and users",
+    )
+    .arguments(&[arg::string("username"), arg::string("rule").optional().multiple()]);
+
+/// `ACL CLUSTER-SETUSER username [rule …]`
+pub(super) fn set_user(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    require(cx, ["acl", "setuser"])?;
+    let name = users::text(&args[2])?;
+    let rules: Vec<Vec<u8>> = args.iter().skip(3).map(<[u8]>::to_vec).collect();
+    let author = Author::new(cx.session, cx.spec);
+    cx.offload_ok(reply, move |server| users::set(server, &author, &name, &rules))
+}
+
+pub(super) const DELETE_USERS: Command = Command::new("acl|cluster-deluser", delete_users)
+    .arity(-3)
+    .flags(FLAGS)
+    .docs("Removes users on all nodes", "7.2.0", "O(N) for N cluster-wide settings and users")
+    .arguments(&[arg::string("username").multiple()]);
+
+/// `ACL CLUSTER-DELUSER username [username …]`
+pub(super) fn delete_users(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    require(cx, ["acl", "deluser"])?;
+    let names = user_names(args)?;
+    let author = Author::new(cx.session, cx.spec);
+    cx.offload(reply, move |server, reply| {
+        reply.count(users::delete(server, &author, &names)?);
+        Ok(())
+    })
+}
+
+pub(super) const UNSET_USERS: Command = Command::new("acl|cluster-unsetuser", unset_users)
+    .arity(-3)
+    .flags(FLAGS)
+    .docs(
+        "Lets each node use its own users of these names again",
+        "7.2.0",
+        "O(N) for N cluster-wide settings and users",
+    )
+    .arguments(&[arg::string("username").multiple()]);
+
+/// `ACL CLUSTER-UNSETUSER username [username …]`
+fn unset_users(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    require(cx, ["acl", "setuser"])?;
+    let names = user_names(args)?;
+    let author = Author::new(cx.session, cx.spec);
+    cx.offload(reply, move |server, reply| {
+        reply.count(users::unset(server, &author, &names)?);
+        Ok(())
+    })
+}
+
+fn user_names(args: Args<'_>) -> Result<Vec<String>, CommandError> {
+    args.iter().skip(2).map(users::text).collect()
+}
+
+/// Demands the permission for the local command, too. Otherwise rules that were written for Redis,
+/// such as `+@all -acl|setuser`, would allow more than they say.
+fn require(cx: &ServerContext<'_, '_>, local: [&str; 2]) -> CommandResult {
+    let (user, name) = (cx.session.user(), local.join("|"));
+    // By its original name, which `rename-command` does not change.
+    match registry::all().find(|command| command.full_name == name) {
+        Some(command) if user.permits(command, &local[..], cx.session.database()).is_ok() => Ok(()),
+        _ => Err(CommandError::new(format!(
+            "NOPERM This command also needs the permission '{name}'"
+        ))),
+    }
+}

@@ -1,0 +1,228 @@
+//! `CONFIG`: reads and changes settings while the server runs.
+//!
+//! ```text
+//!  SET ─▶ LiveConfig: all valid? ─▶ Server::reconfigure: applied ─▶ stored     or nothing changes
+//! ```
+//!
+//! On a replicated server, `SET` changes the cluster-wide settings.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use aryavarth_acl::spec::arg;
+use aryavarth_commands::help;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_resp::{Args, Reply};
+use aryavarth_settings::{Config, SetError, Switch, Users};
+use aryavarth_types::glob;
+
+use super::{acl, cluster_wide};
+use crate::cluster_wide::edit::Author;
+use crate::cluster_wide::settings;
+use crate::command::Command;
+use crate::psync::primary::rewrite;
+use crate::rdb_files::{names, schedule, stop_writes, transient};
+use crate::run::ServerContext;
+use crate::server::Server;
+
+pub(crate) const COMMANDS: &[Command] = &[Command::container("config", SUBCOMMANDS).docs(
+    "Reads and changes settings",
+    "2.0.0",
+    "See each subcommand",
+)];
+
+const SUBCOMMANDS: &[Command] = &[
+    Command::new("config|get", get)
+        .arity(-3)
+        .about_server()
+        .flags("admin noscript loading stale")
+        .docs("Reads the settings whose names fit patterns", "2.0.0", "O(N) for N patterns")
+        .arguments(&[arg::block("parameter", &[arg::string("parameter")]).multiple()]),
+    Command::new("config|set", set)
+        .arity(-4)
+        .flags("admin noscript loading stale")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+        .docs(
+            "Changes all named settings, or none if one is refused",
+            "2.0.0",
+            "O(N) for N settings",
+        )
+        .arguments(&[arg::block(
+            "parameter_value",
+            &[arg::string("parameter"), arg::string("value")],
+        )
+        .multiple()]),
+    Command::new("config|rewrite", rewrite)
+        .arity(2)
+        .flags("admin noscript loading stale")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+        .docs(
+            "Saves the changed settings to the server's file, and keeps its comments",
+            "2.8.0",
+            "O(N) for N lines of the file",
+        ),
+    Command::new("config|resetstat", reset_stats)
+        .arity(2)
+        .flags("admin noscript loading stale")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+        .docs("Sets the counters of INFO to zero", "2.0.0", "O(N) for N known commands"),
+    cluster_wide::SET,
+    cluster_wide::UNSET,
+    Command::new("config|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .arity(2)
+        .flags("loading stale")
+        .docs("Lists the subcommands of CONFIG", "5.0.0", "O(1)"),
+];
+
+/// `CONFIG GET parameter [parameter …]`
+fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
+    for word in args.iter().skip(2) {
+        // A pattern is parsed once, not once for each name.
+        let pattern = glob::Pattern::of_client(&word.to_ascii_lowercase())?;
+        let asked = if word.iter().any(|byte| b"*?[".contains(byte)) { b"*" } else { word };
+        let named = cx.server().config.get(&[asked], |_, name| pattern.matches(name));
+        found.extend(named.into_iter().filter(|(name, _)| seen.insert(name.to_ascii_lowercase())));
+    }
+    reply.map(found.len());
+    for (name, value) in found {
+        reply.bulk(name.as_bytes());
+        let is_outdated =
+            name.eq_ignore_ascii_case("requirepass") && is_password_outdated(cx.server());
+        reply.bulk(if is_outdated { b"" } else { value.as_bytes() });
+    }
+    Ok(())
+}
+
+/// Whether the replicated server has replaced this node's `requirepass`. The node has only a digest of
+/// the new one.
+fn is_password_outdated(server: &Server) -> bool {
+    server.replicated.is_some()
+        && server.acl.is_default_shared()
+        && acl::has_outgrown_settings(server)
+}
+
+/// `CONFIG SET parameter value [parameter value …]`
+pub(crate) fn set(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    if !args.len().is_multiple_of(2) {
+        return Err(CommandError::Syntax);
+    }
+    let pairs: Vec<(&[u8], &[u8])> = args.from(2).pairs().collect();
+    let server = cx.server();
+    let (config, client) = (server.config.current(), cx.session.client().origin());
+    pairs.iter().try_for_each(|pair| names::check_change(&config, client, *pair))?;
+    stop_writes::check_change(server, &pairs)?;
+    if server.replicated.is_some() {
+        let values = config.assignments(&pairs)?;
+        if !values.shared.is_empty() || values.password.is_some() {
+            let author = Author::new(cx.session, cx.spec);
+            return cx.offload_ok(reply, move |server| settings::assign(server, &author, &values));
+        }
+    }
+    if server.transience.is_active() && !config.after(&pairs)?.asks_to_keep_nothing() {
+        let pairs = pairs.iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect();
+        return set_persistence(cx, pairs, reply);
+    }
+    server.config.set(&pairs, |changes| server.reconfigure(changes))?;
+    rewrite_if_expected(server, &config, &pairs);
+    let is_renamed = server.config.current().dbfilename.as_str() != config.dbfilename.as_str();
+    if is_renamed && server.checkpoints.writes_files() && cx.mode != Mode::Transaction {
+        // The next start must find the store under the new name.
+        return cx.offload_ok(reply, |server| {
+            schedule::refresh_list(server);
+            Ok(())
+        });
+    }
+    reply.ok();
+    Ok(())
+}
+
+/// A `CONFIG SET` that turns persistence on. The settings change once the data is durable.
+fn set_persistence(
+    cx: &mut ServerContext<'_, '_>,
+    pairs: Vec<(Vec<u8>, Vec<u8>)>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    if cx.mode == Mode::Transaction {
+        // The copy may take long, and would block all other writers.
+        return Err(CommandError::text("ERR persistence cannot be turned on inside a transaction"));
+    }
+    cx.offload_ok(reply, move |server| {
+        let pairs: Vec<_> = pairs.iter().map(|(name, value)| (&name[..], &value[..])).collect();
+        let before = server.config.current();
+        let next = before.after(&pairs)?;
+        transient::make_durable(server, &next).map_err(|error| SetError::Failed {
+            name: if next.save.is_empty() { "appendonly" } else { "save" }.to_owned(),
+            why: format!("cannot keep the data in {}: {error}", next.dir.display()),
+        })?;
+        server.config.set(&pairs, |changes| server.reconfigure(changes))?;
+        rewrite_if_expected(server, &before, &pairs);
+        Ok(())
+    })
+}
+
+/// Begins a rewrite if an operator of Redis now expects append-only files with all data. A backup of them
+/// begins by setting `auto-aof-rewrite-percentage` to 0.
+fn rewrite_if_expected(server: &Arc<Server>, before: &Config, pairs: &[(&[u8], &[u8])]) {
+    let is_on = |config: &Config| config.given_appendonly() == Some(Switch::Yes);
+    let begins_backup = |(name, value): &(&[u8], &[u8])| {
+        name.eq_ignore_ascii_case(b"auto-aof-rewrite-percentage") && *value == b"0"
+    };
+    if server.cluster.is_none()
+        && is_on(&server.config.current())
+        && (!is_on(before) || pairs.iter().any(begins_backup))
+        && let Err(error) = rewrite::start(server)
+    {
+        tracing::info!(%error, "no rewrite of the append-only files begun");
+    }
+}
+
+/// `CONFIG REWRITE`
+fn rewrite(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    cx.offload_ok(reply, |server| {
+        let _writing = server.acl.writing();
+        let rewritten = server.config.rewrite(&users(server)?);
+        rewritten.map_err(|error| CommandError::new(error.to_string()))
+    })
+}
+
+const NO_TEXT: CommandError = CommandError::text(
+    "ERR the rules of a user have bytes that are no text, which the file cannot hold: keep users in an `aclfile`",
+);
+
+/// The users for the settings file; `Keep` if they have their own file.
+fn users(server: &Server) -> Result<Users, CommandError> {
+    let config = server.config.current();
+    let plain = config.user.is_empty() && server.acl.generation() == server.instance.users_at_start;
+    if config.aclfile.is_some() || plain {
+        return Ok(Users::Keep);
+    }
+    if acl::has_outgrown_settings(server) {
+        if server.config.file_cannot_say_password() && !is_password_outdated(server) {
+            return Err(acl::OUTGROWN);
+        }
+        // The `user` lines contain the current passwords.
+        server.config.set(&[(b"requirepass", b"")], |_| Ok(()))?;
+    }
+    let lines = server.acl.saved_lines(server.saved_users()).into_iter().map(|line| {
+        let line = String::from_utf8(line).map_err(|_| NO_TEXT)?;
+        Ok(line.strip_prefix("user ").map(str::to_owned).unwrap_or(line))
+    });
+    Ok(Users::Replace(lines.collect::<Result<_, CommandError>>()?))
+}
+
+/// `CONFIG RESETSTAT`
+fn reset_stats(
+    cx: &mut ServerContext<'_, '_>,
+    _: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    cx.server().reset_stats();
+    reply.ok();
+    Ok(())
+}

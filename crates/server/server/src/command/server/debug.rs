@@ -1,0 +1,206 @@
+//! `DEBUG`: what tests of clients need. It reveals nothing that other commands do not.
+
+mod populate;
+
+use std::time::Duration;
+
+use aryavarth::Removal;
+use aryavarth_acl::spec::Spec;
+use aryavarth_commands::help;
+use aryavarth_keyspace::error::{CommandError, CommandResult, IN_TRANSACTION, clipped};
+use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_resp::{Args, Protocol, Reply};
+
+use super::lifecycle;
+use crate::command::Command;
+use crate::run::ServerContext;
+
+/// Maximum length of the text of `DEBUG LOG` in the log, in bytes.
+const MAX_LOGGED: usize = 1024;
+
+pub(crate) const COMMANDS: &[Command] =
+    &[Command::new("debug", debug).arity(-2).flags("admin noscript loading stale").docs(
+        "Has aids for the tests of clients; DEBUG HELP lists them",
+        "1.0.0",
+        "See each subcommand",
+    )];
+
+/// Subcommands of Redis that crash it, or show and change its internals.
+const INTERNAL: &str = "\
+    aof-flush-sleep assert change-repl-id client-enforce-reply-list client-eviction clusterlink \
+    config-rewrite-force-all crash-and-recover dict-resizing digest digest-value \
+    drop-cluster-packet-filter htstats htstats-key jmap leak listpack mallctl mallctl-str oom panic \
+    pause-cron quicklist quicklist-packed-threshold replicate replybuffer restart sdslen \
+    segfault set-disable-deny-scripts set-skip-checksum-validation stringmatch-len stringmatch-test \
+    structsize ziplist";
+
+const DISABLED: CommandError = CommandError::text(
+    "ERR DEBUG command not allowed. The option enable-debug-command forbids it for this client.",
+);
+
+/// `DEBUG subcommand [arg …]`
+fn debug(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let config = cx.server().config.current();
+    if !cx.session.client().origin().is_enabled_by(config.enable_debug_command) {
+        return Err(DISABLED);
+    }
+    let subcommand = args[1].to_ascii_lowercase();
+    match (subcommand.as_slice(), args.len()) {
+        (b"sleep", 3) => sleep(cx, &args[2], reply),
+        (b"object", 3) => show_object(cx, &args[2], reply),
+        (b"populate", 3..=5) => populate::run(cx, args, reply),
+        (b"set-active-expire", 3) => set_removal(cx, &args[2], reply),
+        (b"protocol", 3) => show_type(&args[2], reply),
+        (b"error", 3) => Err(CommandError::new(String::from_utf8_lossy(&args[2]))),
+        (b"log", 3) => {
+            let text = String::from_utf8_lossy(&args[2][..args[2].len().min(MAX_LOGGED)]);
+            tracing::info!(text = &*text, "DEBUG LOG");
+            reply.ok();
+            Ok(())
+        }
+        // As `SAVE`, it waits for writes, which wait for the transaction.
+        (b"reload" | b"loadaof", 2) if cx.mode == Mode::Transaction => Err(IN_TRANSACTION),
+        (b"reload" | b"loadaof", 2) => lifecycle::save(cx, args, reply),
+        (b"help", 2) => {
+            help::write(reply, "DEBUG", HELP);
+            Ok(())
+        }
+        (subcommand, _) => Err(refusal(subcommand, &args[1])),
+    }
+}
+
+/// Whether the request is one of `DEBUG` whose job writes keys.
+pub(crate) fn writes_keys(spec: &Spec, args: Args<'_>) -> bool {
+    spec.name == "debug" && args.is(1, "POPULATE")
+}
+
+fn refusal(subcommand: &[u8], given: &[u8]) -> CommandError {
+    if INTERNAL.split(' ').any(|internal| internal.as_bytes() == subcommand) {
+        let given = clipped(given);
+        return CommandError::new(format!(
+            "ERR DEBUG {given} is not supported by this server. Try DEBUG HELP."
+        ));
+    }
+    CommandError::wrong_subcommand("DEBUG", given)
+}
+
+/// `DEBUG SLEEP seconds`
+fn sleep(cx: &mut ServerContext<'_, '_>, seconds: &[u8], reply: &mut Reply<'_>) -> CommandResult {
+    let seconds = std::str::from_utf8(seconds).ok().and_then(|text| text.parse().ok());
+    let span = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    // A limit, so that the end of the wait can be computed.
+    cx.block_for(span.unwrap_or_default().min(Duration::from_secs(366 * 24 * 3600)));
+    reply.ok();
+    Ok(())
+}
+
+/// `DEBUG OBJECT key`, in the format of Redis. The address and the time of last use are constants.
+fn show_object(cx: &mut ServerContext<'_, '_>, key: &[u8], reply: &mut Reply<'_>) -> CommandResult {
+    cx.data().turn_to(key);
+    let encoding = cx.data().key(key).encoding()?.ok_or(CommandError::NoSuchKey)?;
+    let length = cx.data().key(key).serialized_length()?.ok_or(CommandError::NoSuchKey)?;
+    reply.simple(&format!(
+        "Value at:0x0 refcount:1 encoding:{encoding} serializedlength:{length} lru:0 \
+         lru_seconds_idle:0"
+    ));
+    Ok(())
+}
+
+/// `DEBUG SET-ACTIVE-EXPIRE 0|1`: whether expired keys are removed, and leave `DBSIZE`, before
+/// anything reads them.
+fn set_removal(
+    cx: &mut ServerContext<'_, '_>,
+    word: &[u8],
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let removal = match word {
+        b"0" => Removal::Paused,
+        b"1" => Removal::Running,
+        _ => return Err(CommandError::NotAnInteger),
+    };
+    cx.server().data.set_removal(removal);
+    reply.ok();
+    Ok(())
+}
+
+/// `DEBUG PROTOCOL type`: an example of each type of reply.
+fn show_type(name: &[u8], reply: &mut Reply<'_>) -> CommandResult {
+    const NUMBER: &[u8] = b"1234567999999999999999999999999999999";
+    let is_newer = reply.protocol() == Protocol::Three;
+    match name.to_ascii_lowercase().as_slice() {
+        b"string" => reply.bulk(b"Hello World"),
+        b"integer" => reply.integer(12345),
+        // Clippy takes 3.141 for an inexact π.
+        b"double" => reply.double(f64::from(3141) / 1000.0),
+        b"null" => reply.null(),
+        b"array" => {
+            reply.array(3);
+            (0..3).for_each(|number| reply.integer(number));
+        }
+        b"set" => {
+            reply.set(3);
+            (0..3).for_each(|number| reply.integer(number));
+        }
+        b"map" => {
+            reply.map(3);
+            for number in 0..3 {
+                reply.integer(number);
+                reply.boolean(number == 1);
+            }
+        }
+        b"attrib" => {
+            if is_newer {
+                reply.buffer().extend_from_slice(b"|1\r\n");
+                reply.bulk(b"key-popularity");
+                reply.array(2);
+                reply.bulk(b"key:123");
+                reply.integer(90);
+            }
+            reply.bulk(b"Some real reply following the attribute");
+        }
+        b"push" if !is_newer => {
+            return Err(CommandError::text("ERR RESP2 is not supported by this command"));
+        }
+        b"push" => {
+            reply.push(2);
+            reply.bulk(b"server-cpu-usage");
+            reply.integer(42);
+            reply.bulk(b"Some real reply following the push reply");
+        }
+        b"bignum" if is_newer => {
+            let out = reply.buffer();
+            out.push(b'(');
+            out.extend_from_slice(NUMBER);
+            out.extend_from_slice(b"\r\n");
+        }
+        b"bignum" => reply.bulk(NUMBER),
+        b"true" => reply.boolean(true),
+        b"false" => reply.boolean(false),
+        b"verbatim" => reply.verbatim("This is a verbatim\nstring"),
+        _ => {
+            return Err(CommandError::text(
+                "ERR Wrong protocol type name. Please use one of the following: \
+                 string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false",
+            ));
+        }
+    }
+    Ok(())
+}
+
+const HELP: &[(&str, &str)] = &[
+    ("ERROR <text>", "Replies with the text as an error"),
+    ("LOG <text>", "Writes the text to the server's log"),
+    ("OBJECT <key>", "Shows the encoding of a value, and its length in an RDB file"),
+    (
+        "POPULATE <count> [<prefix> [<size>]]",
+        "Creates the strings key:0, key:1 and so on, unless they exist",
+    ),
+    (
+        "PROTOCOL (ATTRIB | ARRAY | BIGNUM | DOUBLE | FALSE | INTEGER | MAP | NULL | PUSH | SET | \
+         STRING | TRUE | VERBATIM)",
+        "Sends an example of this kind of reply",
+    ),
+    ("RELOAD", "Writes a checkpoint, as SAVE does; the data is on disk already"),
+    ("SET-ACTIVE-EXPIRE (0 | 1)", "With 0, expired keys stay in DBSIZE; 1 removes them again"),
+    ("SLEEP <seconds>", "Delays only this connection, also for a fraction of a second"),
+];

@@ -1,0 +1,152 @@
+//! `DUMPDATA`: how `aryavarth backup` reads shards, or a single server.
+//!
+//! ```text
+//!  BEGIN slot [COPY] ─▶ shard, first slot, last slot, time, settings      MOVED: another node leads the shard
+//!  HOLD [COPY]       ─▶ a list of the same, for all shards that this node leads; its writes wait
+//!  RELEASE           ─▶ OK; they continue
+//!  NEXT              ─▶ database, command, database, command, …           again and again; may be empty
+//!  NEXT              ─▶ the number of keys: the end of a shard
+//! ```
+//!
+//! After `SNAPSHOTENDED`, the client begins again with `COPY`. A dump ends with its connection.
+
+use aryavarth_acl::spec::arg;
+use aryavarth_connections::session::dump::Next;
+use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
+use aryavarth_node::NoBackup;
+use aryavarth_resp::{Args, Reply};
+use aryavarth_topology::Slot;
+
+use crate::backup::settings_of_data;
+use crate::backup::shard_dump::{self, Stopped};
+use crate::command::Command;
+use crate::rdb_files::Basis;
+use crate::run::ServerContext;
+
+pub(crate) const COMMANDS: &[Command] = &[Command::new("dumpdata", dump_data)
+    .arity(-2)
+    .reads_all_values()
+    .flags("admin noscript no_multi")
+    .docs(
+        "Reads shards as of one moment, in parts, for `aryavarth backup`",
+        "7.2.0",
+        "O(N) for N bytes of a part",
+    )
+    .arguments(&[arg::one_of(
+        "step",
+        &[
+            arg::block(
+                "begin",
+                &[
+                    arg::token("begin", "BEGIN"),
+                    arg::integer("slot"),
+                    arg::token("copy", "COPY").optional(),
+                ],
+            ),
+            arg::block(
+                "hold",
+                &[arg::token("hold", "HOLD"), arg::token("copy", "COPY").optional()],
+            ),
+            arg::token("release", "RELEASE"),
+            arg::token("next", "NEXT"),
+        ],
+    )])];
+
+const NONE: CommandError = CommandError::text("ERR no dump is running: send DUMPDATA BEGIN");
+
+/// `DUMPDATA BEGIN slot [COPY]`, `DUMPDATA HOLD [COPY]`, `DUMPDATA RELEASE`, `DUMPDATA NEXT`
+fn dump_data(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    match args.len() {
+        3 if args.is(1, "BEGIN") => begin(cx, Some(slot(&args[2])?), Basis::Snapshot, reply),
+        4 if args.is(1, "BEGIN") && args.is(3, "COPY") => {
+            begin(cx, Some(slot(&args[2])?), Basis::Copy, reply)
+        }
+        2 if args.is(1, "NEXT") => next(cx, reply),
+        2 if args.is(1, "HOLD") => begin(cx, None, Basis::Snapshot, reply),
+        3 if args.is(1, "HOLD") && args.is(2, "COPY") => begin(cx, None, Basis::Copy, reply),
+        // Not as a job: the threads of its pool may all wait for the held queues.
+        2 if args.is(1, "RELEASE") => {
+            cx.session.dump().ok_or(NONE)?.lock().as_mut().ok_or(NONE)?.release();
+            reply.ok();
+            Ok(())
+        }
+        _ => Err(CommandError::Syntax),
+    }
+}
+
+fn slot(word: &[u8]) -> Result<Slot, CommandError> {
+    let slot = u16::try_from(parse_integer(word)?).ok().and_then(Slot::new);
+    slot.ok_or(CommandError::text("ERR Invalid or out of range slot"))
+}
+
+/// With a slot, reads its shard at once. Without one, holds the writes for a dump of all shards.
+fn begin(
+    cx: &mut ServerContext<'_, '_>,
+    slot: Option<Slot>,
+    basis: Basis,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let shared = cx.session.begin_dump();
+    let written = cx.data().propose_gathered();
+    cx.offload(reply, move |server, reply| {
+        server.data.await_all(&written)?;
+        let shards = server.data.begin_backups(slot).map_err(|why| match (why, slot) {
+            (NoBackup::Elsewhere(address), Some(slot)) => {
+                CommandError::new(format!("MOVED {slot} {}:{}", address.host(), address.port()))
+            }
+            (other, _) => stopped(other),
+        })?;
+        let (mut dump, time) = shard_dump::hold(server, shards.clone(), basis).map_err(stopped)?;
+        match slot {
+            Some(_) => dump.release(),
+            None => reply.array(shards.len()),
+        }
+        let settings = settings_of_data(&server.config);
+        for led in shards {
+            reply.array(5);
+            for number in [led.shard.0, *led.slots.start(), *led.slots.end()] {
+                reply.integer(number.into());
+            }
+            reply.integer(time.cast_signed());
+            reply.bulk(settings.as_bytes());
+        }
+        *shared.lock() = Some(dump);
+        Ok(())
+    })
+}
+
+fn next(cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
+    let shared = cx.session.dump().cloned().ok_or(NONE)?;
+    cx.offload(reply, move |_, reply| {
+        let mut dump = shared.lock().take().ok_or(NONE)?;
+        match dump.next_part(shard_dump::HEARTBEAT).map_err(stopped)? {
+            Next::Commands(commands) => {
+                reply.array(2 * commands.len());
+                for (database, command) in commands {
+                    reply.integer(database.0.into());
+                    reply.bulk(&command);
+                }
+            }
+            Next::End { keys } => reply.integer(keys.cast_signed()),
+        }
+        *shared.lock() = Some(dump).filter(|it| !it.has_ended());
+        Ok(())
+    })
+}
+
+fn stopped(why: impl Into<Stopped>) -> CommandError {
+    let why = why.into();
+    let code = match &why {
+        // Another attempt would find the same key.
+        Stopped::InvalidKey(key) => return CommandError::because(key),
+        Stopped::SnapshotEnded => "SNAPSHOTENDED",
+        Stopped::Shard(NoBackup::NoCluster | NoBackup::Leaderless(_)) => "CLUSTERDOWN",
+        // Also after corruption, which a cluster repairs from other replicas.
+        _ => "TRYAGAIN",
+    };
+    CommandError::new(format!("{code} {why}; begin the backup again"))
+}

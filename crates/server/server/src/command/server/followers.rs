@@ -1,0 +1,171 @@
+//! The followers of the shards that this node leads, and their progress: for `ROLE` and `INFO`.
+//!
+//! ```text
+//!  shard 2 (led here): 1 has 40 entries, 3 has 38   ─┐     node 1: 40 + 12
+//!  shard 7 (led here): 1 has 12 entries             ─┴─▶   node 3: 38
+//! ```
+//!
+//! In Redis, a replica follows a master in everything, and an offset is its position. Here, an
+//! offset is the number of log entries that a node has of all shards led here.
+//!
+//! While the feed is on, its replicas are listed too, and offsets are those of the feed. A node's offset
+//! is then the leader's, minus the number of entries that it lacks.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use aryavarth_keyspace::error::CommandResult;
+use aryavarth_node::Clustered;
+use aryavarth_replication::GroupStatus;
+use aryavarth_resp::{Args, Reply};
+use aryavarth_topology::{NodeId, Reachability};
+
+use crate::command::Command;
+use crate::psync::primary::feed::{self, Feed, Phase, Progress};
+use crate::psync::replica::LinkState;
+use crate::run::ServerContext;
+
+pub(crate) const COMMANDS: &[Command] = &[Command::new("role", role)
+    .arity(1)
+    .flags("fast noscript loading stale")
+    .categories("admin dangerous")
+    .docs(
+        "Says whether this server leads or follows, with peers and offsets",
+        "2.8.12",
+        "O(N) for N replicas",
+    )];
+
+/// `ROLE`: master, unless the server follows a Redis or the leader of a replicated server.
+/// In a cluster, its replicas are the followers of the
+/// shards that this node leads.
+fn role(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    if let Some(followed) = cx.server().replica.following() {
+        reply.array(5);
+        reply.bulk(b"slave");
+        let master = followed.master_address();
+        reply.bulk(master.host.as_bytes());
+        reply.integer(master.port.into());
+        reply.bulk(match followed.link() {
+            LinkState::Broken => b"connect",
+            LinkState::Connecting => b"connecting",
+            LinkState::Loading => b"sync",
+            LinkState::Connected => b"connected",
+        });
+        reply.integer(cx.server().replica.offset(&followed).map_or(-1, |offset| offset as i64));
+        return Ok(());
+    }
+    if let Some(followed) = cx.server().reported_leader(cx.session) {
+        let (host, port) = followed.host_and_port();
+        reply.array(5);
+        reply.bulk(b"slave");
+        reply.bulk(host.as_bytes());
+        reply.integer(port.into());
+        reply.bulk(if followed.leader.is_some() { b"connected" } else { b"connect" });
+        reply.integer(followed.offset as i64);
+        return Ok(());
+    }
+    let server = cx.server();
+    let Following { offset, mut followers, .. } =
+        Following::of(server.cluster.as_deref(), &server.primary.feed);
+    followers.retain(|follower| follower.has_data);
+    reply.array(3);
+    reply.bulk(b"master");
+    reply.integer(offset as i64);
+    reply.array(followers.len());
+    for follower in followers {
+        reply.array(3);
+        reply.bulk(follower.host.as_bytes());
+        reply.bulk(follower.port.to_string().as_bytes());
+        reply.bulk(follower.offset.to_string().as_bytes());
+    }
+    Ok(())
+}
+
+/// The nodes and replicas that follow this server.
+#[derive(Default)]
+pub(crate) struct Following {
+    /// The position of this server: in the feed if that is on, or else in the logs of its shards.
+    pub offset: u64,
+    pub followers: Vec<Follower>,
+    /// `None` while the feed is off.
+    pub feed: Option<feed::Status>,
+}
+
+pub(crate) struct Follower {
+    /// Its address for clients.
+    pub host: String,
+    pub port: u16,
+    /// As `INFO` shows it.
+    pub state: &'static str,
+    /// False for a replica before the end of its snapshot.
+    has_data: bool,
+    pub offset: u64,
+    /// Time since it was last seen, at most.
+    pub silent_for: Duration,
+}
+
+impl Following {
+    pub(crate) fn of(cluster: Option<&Clustered>, feed: &Feed) -> Following {
+        let mut all = cluster.map(Following::of_nodes).unwrap_or_default();
+        if feed.has_history() {
+            let feed = feed.status();
+            for node in &mut all.followers {
+                node.offset = feed.offset.saturating_sub(all.offset.saturating_sub(node.offset));
+            }
+            all.followers.extend(feed.replicas.iter().map(Follower::of_replica));
+            (all.offset, all.feed) = (feed.offset, Some(feed));
+        }
+        all
+    }
+
+    fn of_nodes(cluster: &Clustered) -> Following {
+        let view = cluster.views.newest();
+        let mut all = Following::default();
+        let mut found: BTreeMap<NodeId, (u64, Duration)> = BTreeMap::new();
+        for status in led(cluster) {
+            all.offset += status.last.map_or(0, |last| last.0);
+            for member in status.members.iter().filter(|member| Some(member.node) != view.myself) {
+                let (offset, silent_for) = found.entry(member.node).or_default();
+                *offset += member.matched.map_or(0, |matched| matched.0);
+                *silent_for = member.silent_for.unwrap_or_default().max(*silent_for);
+            }
+        }
+        let follower = |(node, (offset, silent_for))| {
+            let state = match view.nodes.get(&node) {
+                None | Some(Reachability::Reachable) => "online",
+                Some(Reachability::Unreachable | Reachability::Lost) => "offline",
+            };
+            let address = view.client_address(node)?;
+            let (host, port) = (address.host().to_owned(), address.port());
+            Some(Follower { host, port, state, has_data: true, offset, silent_for })
+        };
+        all.followers = found.into_iter().filter_map(follower).collect();
+        all
+    }
+}
+
+impl Follower {
+    fn of_replica(replica: &Progress) -> Follower {
+        Follower {
+            host: match &replica.host {
+                Some(host) => host.to_string(),
+                None => replica.client.origin().address().to_string(),
+            },
+            port: replica.port,
+            state: match replica.phase {
+                Phase::Online => "online",
+                Phase::Admitted => "wait_bgsave",
+                _ => "send_bulk",
+            },
+            has_data: replica.phase == Phase::Online,
+            offset: replica.offset(),
+            silent_for: replica.silence().unwrap_or_default(),
+        }
+    }
+}
+
+/// The data groups that this node leads.
+fn led(cluster: &Clustered) -> impl Iterator<Item = GroupStatus> {
+    let groups = cluster.shards.led().filter_map(|shard| cluster.shards.of(shard).group());
+    groups.map(|group| group.status())
+}

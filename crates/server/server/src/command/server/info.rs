@@ -1,0 +1,293 @@
+//! `INFO`: statistics of the server, for people and tools. `LOLWUT`: the version, and art.
+//!
+//! ```text
+//!  # Server
+//!  redis_version:8.0.0        name:value, with the names of Redis where the meaning is the same,
+//!  aryavarth_version:0.1.0    and names with our own prefix elsewhere
+//! ```
+
+mod commands;
+pub(super) mod constants;
+mod process;
+mod store;
+
+use std::collections::BTreeSet;
+use std::fmt::{Display, Write as _};
+use std::sync::Arc;
+
+use aryavarth_acl::spec::arg;
+use aryavarth_indexer::Status;
+use aryavarth_keyspace::error::{CommandResult, parse_integer};
+use aryavarth_keyspace::handles::all_keys::{self, Accuracy};
+use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_resp::{Args, Reply};
+use aryavarth_settings::Switch;
+use aryavarth_write_path::BatchError;
+
+use crate::command::Command;
+use crate::proxy::replicated::Followed;
+use crate::run::ServerContext;
+use crate::server::Server;
+use crate::version::VERSION;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("info", info)
+        .arity(-1)
+        .flags("loading stale")
+        .categories("dangerous")
+        .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
+        .docs(
+            "Reports the server's state and counters, in sections of text",
+            "1.0.0",
+            "O(N) for N connections, databases and shards",
+        )
+        .arguments(&[arg::string("section").optional().multiple()]),
+    Command::new("lolwut", lolwut)
+        .arity(-1)
+        .flags("readonly fast")
+        .docs("Draws a picture, and names this release", "5.0.0", "O(1)")
+        .arguments(&[arg::integer("version").token("VERSION").optional()]),
+];
+
+#[derive(Default)]
+struct Page {
+    text: String,
+    /// Why writes are refused now, if they are. Determined before: the caller may have locked a
+    /// write queue, which cannot be locked twice.
+    refused: Option<BatchError>,
+    /// Number of keys that commands wait for. Determined before, for the same reason.
+    awaited_keys: usize,
+    /// The number of those keys on which a consumer group waits.
+    keys_awaited_by_groups: usize,
+    /// Set if the client is connected to a follower of a replicated server.
+    followed: Option<Followed>,
+    /// How the keys of the databases are counted.
+    accuracy: Accuracy,
+}
+
+impl Page {
+    /// Begins a section.
+    fn heading(&mut self, title: &str) {
+        if !self.text.is_empty() {
+            self.text.push_str("\r\n");
+        }
+        self.put(format_args!("# {title}\r\n"));
+    }
+
+    fn line(&mut self, name: &str, value: impl Display) {
+        self.put(format_args!("{name}:{value}\r\n"));
+    }
+
+    /// A number of bytes, also in a readable unit.
+    fn bytes(&mut self, name: &str, bytes: u64) {
+        self.line(name, bytes);
+        self.line(&format!("{name}_human"), human(bytes));
+    }
+
+    fn put(&mut self, text: std::fmt::Arguments<'_>) {
+        self.text.write_fmt(text).expect("a string takes everything");
+    }
+}
+
+/// Bytes as Redis writes them for people: `512B`, `1.50K`, `2.00G`.
+fn human(bytes: u64) -> String {
+    let units = ["K", "M", "G", "T", "P"];
+    let mut amount = bytes as f64;
+    let mut shown = format!("{bytes}B");
+    for unit in units {
+        if amount < 1024.0 {
+            break;
+        }
+        amount /= 1024.0;
+        shown = format!("{amount:.2}{unit}");
+    }
+    shown
+}
+
+/// When a section is shown without being named.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Shown {
+    /// Without arguments, and with `default`.
+    ByDefault,
+    /// With `all` and `everything`.
+    WithAll,
+}
+
+struct Section {
+    name: &'static str,
+    shown: Shown,
+    write: fn(&mut Page, &Server),
+}
+
+impl Section {
+    /// Whether these arguments of `INFO` ask for it.
+    fn is_shown(&self, names: &BTreeSet<String>) -> bool {
+        let has = |name: &str| names.contains(name);
+        let is_default = names.is_empty() || has("default");
+        has("all")
+            || has("everything")
+            || (is_default && self.shown == Shown::ByDefault)
+            || has(self.name)
+    }
+}
+
+const fn section(name: &'static str, shown: Shown, write: fn(&mut Page, &Server)) -> Section {
+    Section { name, shown, write }
+}
+
+fn modules(page: &mut Page, _: &Server) {
+    page.heading("Modules");
+    for name in crate::version::MODULES {
+        let version = crate::version::MODULE_VERSION;
+        page.line("module", format_args!("name={name},ver={version},api=1,filters=0"));
+    }
+}
+
+fn search(page: &mut Page, server: &Server) {
+    let indexes = crate::search::status::of_indexes(server);
+    page.heading("Search");
+    page.line("search_number_of_indexes", indexes.len());
+    page.line("search_used_memory_indexes", server.search.memory());
+    let is_enabled = server.data.config().current().search_indexing == Switch::Yes;
+    page.line("search_indexing_enabled", u8::from(is_enabled));
+    page.line("search_cursors", server.search.cursors.count());
+    for (number, (name, status)) in indexes.into_iter().enumerate() {
+        let Status { memory, files, percent, pending, is_too_large, has_failed, .. } = status;
+        let name = name.escape_ascii().to_string().replace([',', '='], "_");
+        let facts = format_args!("name={name},memory={memory},percent={percent},pending={pending}");
+        let facts = format_args!("{facts},too_large={}", u8::from(is_too_large));
+        let facts = format_args!("{facts},failed={},files={files}", u8::from(has_failed));
+        page.line(&format!("search_index{number}"), facts);
+    }
+}
+
+/// The section about the databases.
+const KEYSPACE: &str = "keyspace";
+
+const SECTIONS: [Section; 14] = [
+    section("server", Shown::ByDefault, process::server),
+    section("clients", Shown::ByDefault, process::clients),
+    section("memory", Shown::ByDefault, process::memory),
+    section("persistence", Shown::ByDefault, store::persistence),
+    section("stats", Shown::ByDefault, commands::stats),
+    section("replication", Shown::ByDefault, store::replication),
+    section("cpu", Shown::ByDefault, process::cpu),
+    section("modules", Shown::ByDefault, modules),
+    section("search", Shown::ByDefault, search),
+    section("commandstats", Shown::WithAll, commands::command_stats),
+    section("errorstats", Shown::ByDefault, commands::error_stats),
+    section("latencystats", Shown::WithAll, commands::latency_stats),
+    section("cluster", Shown::ByDefault, store::cluster),
+    section(KEYSPACE, Shown::ByDefault, store::keyspace),
+];
+
+/// `INFO [section …]`
+fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let is_keyspace = args.len() == 2 && args.is(1, "KEYSPACE");
+    if is_keyspace && cx.session.client().flags().expects_all_shards(&cx.server().data) {
+        // Another node adds up the counts of all leaders. A script is refused.
+        return all_keys::show_key_counts(&mut cx.data(), reply, |counts, reply| {
+            let mut page = Page::default();
+            store::key_counts(&mut page, counts);
+            reply.verbatim(&page.text);
+        });
+    }
+    let names: BTreeSet<String> = args
+        .iter()
+        .skip(1)
+        .map(|name| String::from_utf8_lossy(name).to_ascii_lowercase())
+        .collect();
+    let (server, refused, awaited_keys) =
+        (cx.server(), cx.data().refusal(), cx.data().awaited_keys());
+    let keys_awaited_by_groups = cx.data().keys_awaited_by_groups();
+    let reads_records = SECTIONS.iter().any(|it| it.name == KEYSPACE && it.is_shown(&names))
+        && (all_keys::samples_deadlines(&server.data) || server.data.exceeds_memory());
+    // Monitoring polls all sections, and must not make the server read its log each time.
+    let verifies_writes = names.contains(KEYSPACE)
+        && cx.mode == Mode::Single
+        && all_keys::has_unverified_writes(&server.data);
+    let accuracy = if verifies_writes { Accuracy::Exact } else { Accuracy::Estimated };
+    let followed = server.reported_leader(cx.session);
+    let write = move |server: &Arc<Server>, reply: &mut Reply<'_>| -> CommandResult {
+        let page = Page {
+            text: String::new(),
+            refused,
+            awaited_keys,
+            keys_awaited_by_groups,
+            followed,
+            accuracy,
+        };
+        reply.verbatim(&filled(page, server, &names));
+        Ok(())
+    };
+    // Counting keys and sampling their deadlines may wait for the disk.
+    if reads_records || verifies_writes { cx.offload(reply, write) } else { write(server, reply) }
+}
+
+/// `LOLWUT [VERSION version …]`: the version chooses the picture. What follows it is ignored.
+fn lolwut(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let version =
+        if args.is(1, "VERSION") { args.get(2).map(parse_integer).transpose()? } else { None };
+    let picture = match version {
+        Some(5) => automaton(30),
+        Some(6) => automaton(110),
+        Some(7) => automaton(150),
+        _ => automaton(90),
+    };
+    reply.verbatim(&format!("{picture}\nAryavarth ver. {VERSION}\n"));
+    Ok(())
+}
+
+/// The first steps of an elementary cellular automaton, one a line, beginning with a single cell.
+/// Three neighbours are the number of the bit of `rule` that says whether there is a cell below
+/// them.
+fn automaton(rule: u64) -> String {
+    const STEPS: usize = 16;
+    const WIDTH: usize = 2 * STEPS - 1;
+    let (mut text, mut cells) = (String::new(), 1_u64 << (WIDTH / 2));
+    for _ in 0..STEPS {
+        let shown = |cell: usize| if (cells >> cell) & 1 == 1 { '*' } else { ' ' };
+        let line: String = (0..WIDTH).rev().map(shown).collect();
+        text.push_str(line.trim_end());
+        text.push('\n');
+        let lives = |cell: &usize| (rule >> (((cells << 1) >> cell) & 7)) & 1 == 1;
+        cells = (0..WIDTH).filter(lives).map(|cell| 1_u64 << cell).sum();
+    }
+    text
+}
+
+/// The text of `INFO ALL`, for metrics. It says nothing of waiting commands and refused writes.
+pub(crate) fn everything(server: &Server) -> String {
+    let followed = server.replicated.as_ref().and_then(|it| it.followed_by_node());
+    filled(Page { followed, ..Page::default() }, server, &BTreeSet::from(["all".to_owned()]))
+}
+
+fn filled(mut page: Page, server: &Server, names: &BTreeSet<String>) -> String {
+    for section in SECTIONS.iter().filter(|section| section.is_shown(names)) {
+        (section.write)(&mut page, server);
+        for (_, name, value) in constants::INFO.iter().filter(|(of, ..)| *of == section.name) {
+            page.line(name, value);
+        }
+    }
+    page.text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bytes_for_people() {
+        let shown = [0, 1023, 1024, 1536, 5 << 20, 3 << 30].map(human);
+        assert_eq!(shown, ["0B", "1023B", "1.00K", "1.50K", "5.00M", "3.00G"]);
+    }
+
+    #[test]
+    fn sections_are_a_blank_line_apart() {
+        let mut page = Page::default();
+        page.heading("One");
+        page.bytes("used", 2048);
+        page.heading("Two");
+        assert_eq!(page.text, "# One\r\nused:2048\r\nused_human:2.00K\r\n\r\n# Two\r\n");
+    }
+}

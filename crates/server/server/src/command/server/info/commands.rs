@@ -1,0 +1,136 @@
+//! `INFO`: statistics of commands and errors.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use aryavarth_acl::Reason;
+use aryavarth_connections::clients::{ConnectionEvent, Kind};
+use aryavarth_connections::stats::{CommandTotals, Stats, hit_ratio};
+use aryavarth_settings::Switch;
+
+use super::Page;
+use super::process::percentile;
+use crate::command::registry;
+use crate::server::Server;
+
+/// `# Stats`
+pub(super) fn stats(page: &mut Page, server: &Server) {
+    let (stats, store) = (&server.stats, server.data.store_stats());
+    let rates = stats.rates();
+    let counts = stats.counts();
+    let load = |number: &AtomicU64| number.load(Ordering::Relaxed);
+    let errors: u64 = stats.errors().values().sum();
+    page.heading("Stats");
+    page.line("total_connections_received", server.clients.total(ConnectionEvent::Accepted));
+    page.line("total_commands_processed", counts.commands);
+    page.line("instantaneous_ops_per_sec", rates.commands.round());
+    page.line("total_net_input_bytes", counts.received);
+    page.line("total_net_output_bytes", counts.sent);
+    page.line("total_net_repl_input_bytes", counts.replication_received);
+    page.line("total_net_repl_output_bytes", counts.replication_sent);
+    for (name, bytes_per_second) in [
+        ("instantaneous_input_kbps", rates.received),
+        ("instantaneous_output_kbps", rates.sent),
+        ("instantaneous_input_repl_kbps", rates.replication_received),
+        ("instantaneous_output_repl_kbps", rates.replication_sent),
+    ] {
+        page.line(name, format_args!("{:.2}", bytes_per_second / 1024.0));
+    }
+    page.line("rejected_connections", server.clients.total(ConnectionEvent::Refused));
+    page.line("sync_full", load(&server.primary.syncs.full));
+    page.line("sync_partial_ok", load(&server.primary.syncs.resumed));
+    page.line("sync_partial_err", load(&server.primary.syncs.not_resumed));
+    page.line("expired_keys", stats.expired(store.expired_keys));
+    page.line("evicted_keys", server.data.evicted_keys());
+    page.line("evicted_clients", server.clients.total(ConnectionEvent::Evicted));
+    let (current, total) = server.data.limit_exceeded_for();
+    page.line("total_eviction_exceeded_time", total.as_millis());
+    page.line("current_eviction_exceeded_time", current.as_millis());
+    page.line("keyspace_hits", counts.hits);
+    page.line("keyspace_misses", counts.misses);
+    let registry = server.notifier.registry();
+    page.line("pubsub_channels", registry.len(Kind::Channel));
+    page.line("pubsub_patterns", registry.len(Kind::Pattern));
+    page.line("pubsubshard_channels", registry.len(Kind::Shard));
+    let tracking = server.notifier.tracking().size();
+    page.line("tracking_total_keys", tracking.keys);
+    page.line("tracking_total_items", tracking.items);
+    page.line("tracking_total_prefixes", tracking.prefixes);
+    page.line("unexpected_error_replies", stats.replication().failed_commands());
+    page.line("total_error_replies", errors);
+    page.line(
+        "client_query_buffer_limit_disconnections",
+        server.clients.total(ConnectionEvent::OverQueryLimit),
+    );
+    page.line(
+        "client_output_buffer_limit_disconnections",
+        server.clients.total(ConnectionEvent::OverOutputLimit),
+    );
+    for (name, reason) in [
+        ("acl_access_denied_auth", Reason::Auth),
+        ("acl_access_denied_cmd", Reason::Command),
+        ("acl_access_denied_key", Reason::Key),
+        ("acl_access_denied_channel", Reason::Channel),
+        ("acl_access_denied_db", Reason::Database),
+    ] {
+        page.line(name, server.acl.log().total(reason));
+    }
+    page.line("aryavarth_contained_panics", aryavarth_base::containment::count());
+    page.line("aryavarth_log_dropped_lines", aryavarth_os::logging::dropped_lines());
+    let stall = server.watchdog.stall();
+    page.line("aryavarth_stalled", stall.map_or("no", |stall| stall.activity.label()));
+    page.line("aryavarth_stalls", server.watchdog.stall_count());
+    page.line("aryavarth_unknown_commands", stats.unknown());
+    let requests = stats.data_requests();
+    let ratio = hit_ratio(requests, counts.disk_waits).unwrap_or(1.0);
+    page.line("aryavarth_data_requests", requests);
+    page.line("aryavarth_disk_waits", counts.disk_waits);
+    page.line("aryavarth_disk_reads", store.disk_reads);
+    page.line("aryavarth_memory_hit_ratio", format_args!("{ratio:.4}"));
+}
+
+/// The commands that clients have sent, with their totals.
+fn asked_for(stats: &Stats) -> impl Iterator<Item = (&'static str, CommandTotals)> {
+    let all = registry::all().map(|spec| (spec.full_name, stats.totals(spec.id)));
+    all.filter(|(_, totals)| totals.calls > 0 || totals.rejected > 0)
+}
+
+/// `# Commandstats`
+pub(super) fn command_stats(page: &mut Page, server: &Server) {
+    page.heading("Commandstats");
+    for (name, totals) in asked_for(&server.stats) {
+        let micros = totals.nanos / 1000;
+        let each = totals.nanos as f64 / 1000.0 / totals.calls.max(1) as f64;
+        page.line(
+            &format!("cmdstat_{name}"),
+            format_args!(
+                "calls={},usec={micros},usec_per_call={each:.2},rejected_calls={},failed_calls={}",
+                totals.calls, totals.rejected, totals.failed
+            ),
+        );
+    }
+}
+
+/// `# Errorstats`
+pub(super) fn error_stats(page: &mut Page, server: &Server) {
+    page.heading("Errorstats");
+    for (code, count) in server.stats.errors() {
+        page.line(&format!("errorstat_{code}"), format_args!("count={count}"));
+    }
+}
+
+/// `# Latencystats`
+pub(super) fn latency_stats(page: &mut Page, server: &Server) {
+    page.heading("Latencystats");
+    let config = server.config.current();
+    if config.latency_tracking == Switch::No {
+        return;
+    }
+    for (name, totals) in asked_for(&server.stats).filter(|(_, totals)| totals.calls > 0) {
+        let part = |number: &f64| {
+            format!("p{number}={:.3}", percentile(&totals.buckets, number / 100.0) / 1000.0)
+        };
+        let percentiles = &config.latency_tracking_info_percentiles.0;
+        let parts: Vec<String> = percentiles.iter().map(part).collect();
+        page.line(&format!("latency_percentiles_usec_{name}"), parts.join(","));
+    }
+}

@@ -1,0 +1,194 @@
+//! `COMMAND`: describes all commands, for authors of clients and for the hints of `redis-cli`.
+//!
+//! ```text
+//!  registry ─▶ entry    COMMAND, COMMAND INFO: how it is called, where its keys are
+//!           ─▶ manual   COMMAND DOCS: what it does, its arguments as a tree
+//! ```
+
+mod entry;
+mod manual;
+
+use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::flags::Categories;
+use aryavarth_acl::spec::keys::{KeyPosition, key_positions};
+use aryavarth_commands::help;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_types::glob;
+
+use crate::command::registry::{self, COMMAND_COUNT};
+use crate::command::{Command, Registered};
+use crate::run::ServerContext;
+
+pub(crate) const COMMANDS: &[Command] = &[Command::new("command", command)
+    .with_subcommands(SUBCOMMANDS)
+    .arity(-1)
+    .flags("loading stale")
+    .categories("connection")
+    .tips(&["nondeterministic_output_order"])
+    .docs(
+        "Describes each command: arity, flags and the positions of keys",
+        "2.8.13",
+        "O(N) for N known commands",
+    )];
+
+const SUBCOMMANDS: &[Command] = &[
+    Command::new("command|count", count).arity(2).flags("loading stale").docs(
+        "Counts the commands that this server knows",
+        "2.8.13",
+        "O(N) for N known commands",
+    ),
+    Command::new("command|docs", docs)
+        .arity(-2)
+        .about_server()
+        .flags("loading stale")
+        .tips(&["nondeterministic_output_order"])
+        .docs(
+            "Shows the summary, complexity and arguments of some or all commands",
+            "7.0.0",
+            "O(N) for N described commands",
+        )
+        .arguments(&[arg::string("command-name").optional().multiple()]),
+    Command::new("command|info", info)
+        .arity(-2)
+        .about_server()
+        .flags("loading stale")
+        .tips(&["nondeterministic_output_order"])
+        .docs(
+            "Shows the arity, flags and key positions of some or all commands",
+            "2.8.13",
+            "O(N) for N described commands",
+        )
+        .arguments(&[arg::string("command-name").optional().multiple()]),
+    Command::new("command|getkeys", get_keys).arity(-3).about_server().flags("loading stale").docs(
+        "Finds the keys in the request that follows as arguments",
+        "2.8.13",
+        "O(N) for N arguments",
+    ),
+    Command::new("command|getkeysandflags", get_keys_and_flags)
+        .arity(-3)
+        .about_server()
+        .flags("loading stale")
+        .docs(
+            "Works as COMMAND GETKEYS, and adds how the request uses each key",
+            "7.0.0",
+            "O(N) for N arguments",
+        ),
+    Command::new("command|list", list)
+        .arity(-2)
+        .flags("loading stale")
+        .tips(&["nondeterministic_output_order"])
+        .docs("Names the commands that this server knows", "7.0.0", "O(N) for N known commands")
+        .arguments(&[arg::one_of(
+            "filterby",
+            &[
+                arg::string("module-name").token("MODULE"),
+                arg::string("category").token("ACLCAT"),
+                arg::pattern("pattern").token("PATTERN"),
+            ],
+        )
+        .token("FILTERBY")
+        .optional()]),
+    Command::new("command|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .arity(2)
+        .flags("loading stale")
+        .docs("Lists the subcommands of COMMAND", "5.0.0", "O(1)"),
+];
+
+/// `COMMAND`
+fn command(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    reply.array(COMMAND_COUNT);
+    registry::commands().for_each(|spec| entry::write(reply, spec));
+    Ok(())
+}
+
+/// `COMMAND COUNT`
+fn count(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    reply.count(COMMAND_COUNT);
+    Ok(())
+}
+
+/// `COMMAND INFO [name …]`
+fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    if args.len() == 2 {
+        return command(cx, args, reply);
+    }
+    reply.array(args.len() - 2);
+    for name in args.iter().skip(2) {
+        match registry::find_full(name) {
+            Some(spec) => entry::write(reply, spec),
+            None => reply.null(),
+        }
+    }
+    Ok(())
+}
+
+/// `COMMAND DOCS [name …]`
+fn docs(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let wanted: Vec<&Registered> = match args.len() {
+        2 => registry::commands().collect(),
+        _ => args.iter().skip(2).filter_map(registry::find_full).collect(),
+    };
+    reply.map(wanted.len());
+    wanted.iter().for_each(|spec| manual::write(reply, spec));
+    Ok(())
+}
+
+/// The keys of a request that is an argument of another one.
+fn keys_within(request: Args<'_>) -> Result<Vec<KeyPosition>, CommandError> {
+    let spec = registry::resolve(&request);
+    let spec = spec.ok_or(CommandError::text("ERR Invalid command specified"))?;
+    key_positions(spec, &request).map_err(CommandError::because)
+}
+
+/// `COMMAND GETKEYS name [arg …]`
+fn get_keys(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let request = args.from(2);
+    let keys = keys_within(request)?;
+    reply.bulks(keys.iter().map(|key| &request[key.index]));
+    Ok(())
+}
+
+/// `COMMAND GETKEYSANDFLAGS name [arg …]`
+fn get_keys_and_flags(
+    _: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let request = args.from(2);
+    let keys = keys_within(request)?;
+    reply.array(keys.len());
+    for key in keys {
+        reply.array(2);
+        reply.bulk(&request[key.index]);
+        entry::write_words(reply, key.flags.names());
+    }
+    Ok(())
+}
+
+/// `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]`
+fn list(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let names: Vec<&str> = match args.len() {
+        2 => registry::all().map(|spec| spec.full_name).collect(),
+        5 if args.is(2, "FILTERBY") => {
+            let value = &args[4];
+            let matching = |matches: &dyn Fn(&Registered) -> bool| {
+                registry::all().filter(|spec| matches(spec)).map(|spec| spec.full_name).collect()
+            };
+            if args.is(3, "ACLCAT") {
+                let category = Categories::named(value);
+                matching(&|spec| category.is_some_and(|c| spec.categories.contains(c)))
+            } else if args.is(3, "PATTERN") {
+                let pattern = glob::Pattern::of_client(&value.to_ascii_lowercase())?;
+                matching(&|spec| pattern.matches(spec.full_name.as_bytes()))
+            } else if args.is(3, "MODULE") {
+                Vec::new()
+            } else {
+                return Err(CommandError::Syntax);
+            }
+        }
+        _ => return Err(CommandError::Syntax),
+    };
+    reply.bulks(&names);
+    Ok(())
+}

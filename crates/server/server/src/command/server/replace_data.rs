@@ -1,0 +1,195 @@
+//! `REPLACEDATA`: replaces all keys and functions in one step, for `aryavarth restore`.
+//!
+//! `ADD` takes encoded commands. If they exceed the limits of a request, `PART` sends their first bytes.
+//! A command that fails ends the replacement. `TRY` is like `ADD`, but replies with the database, the key and the
+//! error of each command that can never succeed, so that the client can name these keys or leave them out.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_acl::spec::arg;
+use aryavarth_base::clock;
+use aryavarth_connections::session::staging::Staging;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_keyspace::{Data, Sender};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_topology::Database;
+
+use crate::command::Command;
+use crate::replacement::{self, Loader, step};
+use crate::run::ServerContext;
+use crate::server::Server;
+
+pub(crate) const COMMANDS: &[Command] = &[Command::new("replacedata", replace_data)
+    .arity(-2)
+    .writes_all_values()
+    .flags("admin noscript no_multi")
+    .docs(
+        "Loads new data beside the old, and then replaces all keys and functions in one step",
+        "7.4.0",
+        "O(N) for N old and new keys",
+    )
+    .arguments(&[arg::one_of(
+        "action",
+        &[
+            arg::token("begin", "BEGIN"),
+            arg::string("bytes").token("PART"),
+            arg::string("commands").token("ADD"),
+            arg::string("tried-commands").token("TRY"),
+            arg::token("commit", "COMMIT"),
+            arg::token("abort", "ABORT"),
+        ],
+    )])];
+
+/// How long `BEGIN` waits for the end of an earlier replacement.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum bytes of one `ADD` with its parts: the longest value, with its key and its encoding.
+const MAX_COMMANDS: usize = aryavarth::limits::MAX_VALUE_LENGTH + (16 << 20);
+
+const LONG_VALUE: CommandError = CommandError::text(
+    "ERR A value of the new data needs more memory than is left for clients: raise maxmemory-clients",
+);
+const NOT_BEGUN: CommandError =
+    CommandError::text("ERR No replacement is running on this connection: send REPLACEDATA BEGIN");
+
+/// `REPLACEDATA BEGIN|PART bytes|ADD commands|TRY commands|COMMIT|ABORT`, and `STEP phase shard …` of another node.
+fn replace_data(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let is = |word, length| args.is(1, word) && args.len() == length;
+    if cx.session.sender() == Sender::Node && args.is(1, "STEP") && args.len() > 2 {
+        let name = args[2].to_vec();
+        let shards: Vec<Vec<u8>> = args.iter().skip(3).map(<[u8]>::to_vec).collect();
+        return cx.offload_ok(reply, move |server| step::run_named(server, &name, &shards));
+    }
+    if is("BEGIN", 2) {
+        return begin(cx, reply);
+    }
+    for (word, action) in [("PART", Action::Part), ("ADD", Action::Add), ("TRY", Action::Try)] {
+        if is(word, 3) {
+            return receive(cx, action, args[2].to_vec(), reply);
+        }
+    }
+    if !is("COMMIT", 2) && !is("ABORT", 2) {
+        return Err(CommandError::Syntax);
+    }
+    let staging = cx.session.take_staging().ok_or(NOT_BEGUN)?;
+    if args.is(1, "ABORT") {
+        return cx.offload_ok(reply, move |server| {
+            replacement::abort(server, &staging);
+            Ok(())
+        });
+    }
+    cx.offload_ok(reply, move |server| {
+        replacement::commit(server, &staging, || ())
+            .inspect_err(|_| replacement::abort(server, &staging))
+    })
+}
+
+/// What is done with the bytes of a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Action {
+    Part,
+    Add,
+    Try,
+}
+
+/// A key of the new data whose command has failed.
+struct RefusedKey {
+    database: Database,
+    key: Vec<u8>,
+    error: String,
+}
+
+fn receive(
+    cx: &mut ServerContext<'_, '_>,
+    action: Action,
+    bytes: Vec<u8>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let staging = cx.session.staging().cloned().ok_or(NOT_BEGUN)?;
+    cx.offload(reply, move |server, reply| {
+        staging.end_idle();
+        let outcome = keep_part(&server.data, &staging, &bytes).and_then(|()| match action {
+            Action::Part => Ok(Vec::new()),
+            Action::Add | Action::Try => add(server, &staging, action),
+        });
+        staging.begin_idle(clock::monotonic());
+        let refused = outcome.inspect_err(|_| replacement::abort(server, &staging))?;
+        if action != Action::Try {
+            reply.ok();
+            return Ok(());
+        }
+        reply.array(refused.len());
+        for RefusedKey { database, key, error } in refused {
+            reply.array(3);
+            reply.integer(database.0.into());
+            reply.bulk(&key);
+            reply.bulk(error.as_bytes());
+        }
+        Ok(())
+    })
+}
+
+fn begin(cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
+    if !cx.session.user().opens_all_keys() {
+        return Err(CommandError::text("NOPERM REPLACEDATA needs permission for all keys"));
+    }
+    if cx.server().replica.refuses_writes() {
+        return Err(CommandError::text(
+            "READONLY The server is a replica: end that with `migrate finish` or REPLICAOF NO ONE",
+        ));
+    }
+    if cx.session.staging().is_some_and(|staging| !staging.has_ended()) {
+        return Err(CommandError::text("ERR A replacement is already running on this connection"));
+    }
+    let staging = replacement::new_staging();
+    cx.session.begin_staging(Arc::clone(&staging));
+    let deadline = clock::monotonic() + BUSY_TIMEOUT;
+    let address = cx.session.client().origin().peer();
+    cx.offload_ok(reply, move |server| {
+        replacement::begin(server, &staging, || clock::monotonic() < deadline)?;
+        tracing::info!(address, "restore started: clients can only read");
+        staging.begin_idle(clock::monotonic());
+        Ok(())
+    })
+}
+
+fn keep_part(data: &Data, staging: &Staging, bytes: &[u8]) -> CommandResult {
+    let kept = staging.parts_length();
+    if kept + bytes.len() > MAX_COMMANDS {
+        return Err(CommandError::text("ERR the commands of one REPLACEDATA ADD exceed 528 MiB"));
+    }
+    let limit = data.memory().budget(data.config().hot().clients_memory()).limit;
+    // The first part has already passed the memory limit as a request.
+    if kept > 0 && data.memory().total() + bytes.len() > limit {
+        return Err(LONG_VALUE);
+    }
+    staging.keep_part(bytes, data.memory());
+    Ok(())
+}
+
+fn add(
+    server: &Arc<Server>,
+    staging: &Staging,
+    action: Action,
+) -> Result<Vec<RefusedKey>, CommandError> {
+    staging.load_parts(|bytes, database| {
+        let mut loader = Loader::open(server, staging, *database)?;
+        let keys = loader.add_listing_keys(&bytes)?;
+        drop(bytes);
+        let refused = loader.flush(0).map_err(CommandError::because)?;
+        *database = loader.database;
+        let refused = refused.into_iter().map(|refused| {
+            if action != Action::Try || !refused.is_lasting() {
+                return Err(CommandError::new(refused.error));
+            }
+            let (database, key) = keys[refused.offset as usize].clone();
+            Ok(RefusedKey { database, key, error: refused.error })
+        });
+        refused.collect()
+    })
+}

@@ -1,0 +1,104 @@
+//! `REPLICAOF`: follows a Redis until its clients move here.
+
+use std::sync::Arc;
+
+use aryavarth_acl::spec::arg;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_resp::{Args, Reply};
+
+use crate::command::Command;
+use crate::psync::replica::{self, Order, Source};
+use crate::run::ServerContext;
+use crate::server::Server;
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("replicaof", replica_of)
+        .arity(3)
+        .writes_all_values()
+        .flags("admin noscript stale no_async_loading loading")
+        .docs(
+            "Starts to follow a Redis; NO ONE ends that, and allows writes again",
+            "5.0.0",
+            "O(1); the data is copied in the background",
+        )
+        .arguments(&[SOURCE]),
+    Command::new("slaveof", replica_of)
+        .arity(3)
+        .writes_all_values()
+        .flags("admin noscript stale no_async_loading loading")
+        .docs("The older name of REPLICAOF", "1.0.0", "O(1); the data is copied in the background")
+        .deprecated("5.0.0", "`REPLICAOF`")
+        .arguments(&[SOURCE]),
+];
+
+const SOURCE: arg::Argument = arg::one_of(
+    "source",
+    &[
+        arg::block("host-port", &[arg::string("host"), arg::integer("port")]),
+        arg::block("no-one", &[arg::token("no", "NO"), arg::token("one", "ONE")]),
+    ],
+);
+
+/// `REPLICAOF host port`, `REPLICAOF NO ONE` or `REPLICAOF KEEP DATA`
+fn replica_of(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let server = cx.server();
+    let is_end = args.is(1, "NO") && args.is(2, "ONE");
+    if is_end
+        && !server.replica.refuses_writes()
+        && (server.cluster.is_none() || cx.mode == Mode::Transaction)
+    {
+        reply.ok();
+        return Ok(());
+    }
+    if cx.mode == Mode::Transaction && !cx.turn.may_change_role {
+        // It waits for writes, which wait for the transaction.
+        return Err(CommandError::text(
+            "ERR a transaction with REPLICAOF may also have only CONFIG, CLIENT KILL and PING",
+        ));
+    }
+    let order = match args.is(1, "KEEP") && args.is(2, "DATA") {
+        true => Order::EndIfWhole,
+        false if is_end => Order::End,
+        false => Order::Follow(parse(&args)?),
+    };
+    if cx.mode == Mode::Transaction {
+        cx.turn.access.reader.interrupted(|| obey(server, order))?;
+        reply.ok();
+        return Ok(());
+    }
+    cx.offload_ok(reply, move |server| obey(server, order))
+}
+
+/// A start with a saved `replicaof` replaces the data of a single server. `KEEP DATA` prevents that.
+/// `NO ONE` leaves the file alone, as in Redis.
+fn obey(server: &Arc<Server>, order: Order) -> CommandResult {
+    let is_single = server.cluster.is_none();
+    if is_single && matches!(order, Order::EndIfWhole) {
+        server.config.remove_saved_replicaof().map_err(|why| {
+            CommandError::because(format!(
+                "The next start would replace the data, because of the setting replicaof: {why}. \
+                 Remove it there. For an option or a variable, send REPLICAOF NO ONE instead, and \
+                 remove it before the next start"
+            ))
+        })?;
+    }
+    let is_end = matches!(order, Order::End);
+    replica::replica_of(server, order)?;
+    if is_single && is_end && server.config.follows_at_start() {
+        tracing::warn!("the next start follows again: remove replicaof, or send CONFIG REWRITE");
+    }
+    Ok(())
+}
+
+fn parse(args: &Args<'_>) -> Result<Source, CommandError> {
+    let host =
+        std::str::from_utf8(&args[1]).ok().filter(|host| !host.contains(char::is_whitespace));
+    let port = std::str::from_utf8(&args[2]).ok();
+    let source = host.zip(port).and_then(|(host, port)| Source::parse(&format!("{host} {port}")));
+    source.ok_or(CommandError::text("ERR Invalid master port"))
+}

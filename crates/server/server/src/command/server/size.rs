@@ -1,0 +1,24 @@
+//! `DBSIZE`: the number of keys.
+
+use aryavarth_keyspace::error::CommandResult;
+use aryavarth_keyspace::handles::all_keys;
+use aryavarth_resp::{Args, Reply};
+
+use crate::command::Command;
+use crate::run::ServerContext;
+
+pub(crate) const COMMANDS: &[Command] = &[Command::new("dbsize", db_size)
+    .arity(1)
+    .flags("readonly fast")
+    .about_all_keys()
+    .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
+    .docs(
+        "Counts the keys of the database",
+        "1.0.0",
+        "O(1); a node that leads only some of its shards scans its keys",
+    )];
+
+/// `DBSIZE`
+fn db_size(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    all_keys::show_count(&mut cx.data(), reply)
+}

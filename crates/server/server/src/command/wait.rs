@@ -1,0 +1,198 @@
+//! `WAIT` and `WAITAOF`: wait until writes are on other nodes, or synced.
+//!
+//! ```text
+//!  single server  committed ─▶ REPLCONF GETACK ─▶ wait for replicas, also for one that connects later
+//!  cluster        committed, so a majority has it ─▶ wait for more followers, or for the timeout
+//!  replicated     the same; replicas that follow by PSYNC count as followers
+//! ```
+//!
+//! In a cluster, an acknowledged write is on a majority already. `WAIT` is for clients that need
+//! more.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_acl::spec::arg;
+use aryavarth_base::clock;
+use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
+use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::handles::waiting::BlockTimeout;
+use aryavarth_node::Clustered;
+use aryavarth_resp::{Args, Reply};
+
+use crate::command::Command;
+use crate::psync::primary::feed::Wait;
+use crate::psync::primary::upkeep;
+use crate::run::earlier_writes::{Copies, EarlierWrites, Mark};
+use crate::run::{After, ServerContext};
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("wait", wait)
+        .arity(3)
+        .flags("blocking")
+        .same_everywhere()
+        .tips(&["request_policy:all_shards", "response_policy:agg_min"])
+        .docs(
+            "Waits until enough replicas have this connection's writes, and counts them",
+            "3.0.0",
+            "O(1), and the wait",
+        )
+        .arguments(&[arg::integer("numreplicas"), arg::integer("timeout")]),
+    Command::new("waitaof", wait_aof)
+        .arity(4)
+        .flags("noscript blocking")
+        .same_everywhere()
+        .tips(&["request_policy:all_shards", "response_policy:agg_min"])
+        .docs(
+            "Waits until this connection's writes are on disk, here and on replicas",
+            "7.2.0",
+            "O(1), and the wait",
+        )
+        .arguments(&[
+            arg::integer("numlocal"),
+            arg::integer("numreplicas"),
+            arg::integer("timeout"),
+        ]),
+];
+
+/// `WAIT numreplicas timeout`: replies with the number of followers that have all earlier writes.
+fn wait(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let replicas = parse_integer(&args[1])?;
+    let longest = BlockTimeout::millis(&args[2])?.span();
+    let Some(cluster) = &cx.server().cluster else {
+        return wait_for_replicas(cx, replicas, longest, reply);
+    };
+    if cx.mode == Mode::Transaction {
+        reply.count(Mark::now(cluster).reached(cluster) + current_replicas(cx));
+        return Ok(());
+    }
+    let awaited = EarlierWrites::of(cx, replicas, longest);
+    let protocol = cx.session.protocol();
+    answer_later(cx, cluster, longest, async move {
+        let (mut bytes, reached) = (Vec::new(), awaited.reached(Copies::Anywhere).await);
+        Reply::new(&mut bytes, protocol).integer(reached);
+        bytes
+    });
+    Ok(())
+}
+
+/// `WAIT` on a single server.
+fn wait_for_replicas(
+    cx: &mut ServerContext<'_, '_>,
+    replicas: i64,
+    longest: Option<Duration>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    if cx.server().replica.refuses_writes() {
+        return Err(CommandError::text("ERR WAIT cannot be used with replica instances"));
+    }
+    let feed = &cx.server().primary.feed;
+    if cx.mode == Mode::Transaction || replicas <= 0 && !feed.is_on() {
+        reply.count(current_replicas(cx));
+        return Ok(());
+    }
+    upkeep::start(cx.server()).map_err(CommandError::because)?;
+    cx.after = After::Task;
+    cx.session.client().begin_replica_wait(longest);
+    feed.add_wait(Wait {
+        client: Arc::clone(cx.session.client()),
+        written: cx.data().propose_gathered(),
+        offset: None,
+        wanted: usize::try_from(replicas).unwrap_or(0),
+        until: longest.map(|longest| clock::monotonic() + longest),
+    });
+    Ok(())
+}
+
+/// Number of replicas that have acknowledged all writes so far; 0 while a write is uncommitted.
+fn current_replicas(cx: &mut ServerContext<'_, '_>) -> usize {
+    let feed = &cx.server().primary.feed;
+    if feed.is_on() && cx.data().is_quiet() { feed.count_having(feed.changed_until()) } else { 0 }
+}
+
+/// `WAITAOF numlocal numreplicas timeout`: replies whether all earlier writes are synced here, and
+/// how many followers have synced them. If `numlocal` is 1, it syncs the log.
+fn wait_aof(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let local = parse_integer(&args[1])?;
+    if !(0..=1).contains(&local) {
+        return Err(CommandError::text("ERR value is out of range, value must between 0 and 1"));
+    }
+    let replicas = parse_integer(&args[2])?;
+    if replicas < 0 {
+        return Err(CommandError::text("ERR value is out of range, must be positive"));
+    }
+    let longest = BlockTimeout::millis(&args[3])?.span();
+    if let Some(cluster) = &cx.server().cluster {
+        return wait_for_disks(cx, cluster, (replicas, longest), reply);
+    }
+    if local == 1 && cx.server().transience.is_active() {
+        return Err(CommandError::text(
+            "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",
+        ));
+    }
+    if local == 0 || cx.mode == Mode::Transaction {
+        let synced = is_synced(cx);
+        answer(reply, synced, 0);
+        return Ok(());
+    }
+    let awaited = EarlierWrites::of(cx, 0, longest);
+    cx.offload(reply, move |_, reply| {
+        answer(reply, awaited.sync_now(), 0);
+        Ok(())
+    })
+}
+
+/// `WAITAOF` in a cluster: a majority has synced the committed writes. This also syncs them on this
+/// node.
+fn wait_for_disks(
+    cx: &mut ServerContext<'_, '_>,
+    cluster: &Clustered,
+    (replicas, longest): (i64, Option<Duration>),
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    if cx.mode == Mode::Transaction {
+        // Writes are committed once a majority has synced them. Whether this node belongs to the
+        // majority is only known after a sync, for which a transaction cannot wait.
+        answer(reply, false, Mark::now(cluster).reached(cluster) as i64);
+        return Ok(());
+    }
+    let awaited = EarlierWrites::of(cx, replicas, longest);
+    let protocol = cx.session.protocol();
+    answer_later(cx, cluster, longest, async move {
+        let synced = awaited.sync().await;
+        let (mut bytes, reached) = (Vec::new(), awaited.reached(Copies::Synced).await);
+        answer(&mut Reply::new(&mut bytes, protocol), synced, reached);
+        bytes
+    });
+    Ok(())
+}
+
+/// Blocks the connection until a task has written the reply.
+fn answer_later(
+    cx: &mut ServerContext<'_, '_>,
+    cluster: &Clustered,
+    timeout: Option<Duration>,
+    reply: impl Future<Output = Vec<u8>> + Send + 'static,
+) {
+    cx.after = After::Task;
+    cx.session.client().begin_replica_wait(timeout);
+    let (worker, jobs) = (cx.turn.worker(), &cx.server().jobs);
+    jobs.reply_from_task(&cluster.runtime, worker, cx.session, reply);
+}
+
+/// Whether everything is synced, as far as is known without waiting.
+fn is_synced(cx: &mut ServerContext<'_, '_>) -> bool {
+    let is_quiet = cx.data().is_quiet();
+    let server = cx.server();
+    is_quiet && server.log.sync_queue.is_synced() && !server.transience.is_active()
+}
+
+fn answer(reply: &mut Reply<'_>, synced: bool, replicas: i64) {
+    reply.array(2);
+    reply.integer(i64::from(synced));
+    reply.integer(replicas);
+}

@@ -1,0 +1,178 @@
+//! The thread that serves the consumers of the [change stream](aryavarth_keyspace::changes). It reads for one after the
+//! other, and keeps those that wait. It also describes the expiry of keys.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_connections::notify::expired_keys;
+use aryavarth_keyspace::bookkeeping::Bookkeeping;
+use aryavarth_keyspace::changes::{ChangeStream, Page, Query, ReadError, Start};
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_keyspace::{Data, Shutdown};
+use aryavarth_node::Clustered;
+use aryavarth_replication::{Activity, Progress};
+use aryavarth_resp::Reply;
+use aryavarth_topology::ShardId;
+use aryavarth_write_path::QueueId;
+use parking_lot::Mutex;
+
+use super::jobs::Recipient;
+use crate::server::Server;
+
+/// Interval at which the thread notices that a consumer has left, or that a leadership has ended.
+const TICK: Duration = Duration::from_millis(100);
+/// Pause after a round in which a consumer has found nothing. Otherwise each commit would wake the thread.
+const PAUSE: Duration = Duration::from_millis(1);
+
+const NOT_LED: CommandError =
+    CommandError::retry("TRYAGAIN This node is not the leader now: send CHANGES again");
+
+/// A client in `CHANGES`.
+pub(crate) struct Consumer {
+    pub recipient: Recipient,
+    pub query: Query,
+    /// When it gets an empty page, by the monotonic clock; `None` for never.
+    pub until: Option<Duration>,
+    pub reply: fn(&Page, &mut Reply<'_>),
+}
+
+/// Clients in `CHANGES` that the thread has not taken yet.
+#[derive(Default)]
+pub(crate) struct Consumers(Mutex<Vec<Consumer>>);
+
+impl Consumers {
+    /// Hands a consumer to the thread.
+    ///
+    /// # Errors
+    /// If the thread may have ended.
+    pub fn add(
+        &self,
+        shutdown: &Shutdown,
+        stream: &ChangeStream,
+        consumer: Consumer,
+    ) -> CommandResult {
+        let mut consumers = self.0.lock();
+        if shutdown.is_closing() {
+            return Err(CommandError::retry("TRYAGAIN The server is stopping"));
+        }
+        consumers.push(consumer);
+        stream.news.wake();
+        Ok(())
+    }
+}
+
+/// Starts the thread, if the server records its changes. It ends when connections are closed.
+///
+/// # Errors
+/// If the operating system refuses a thread.
+pub(crate) fn start(server: &Arc<Server>) -> std::io::Result<Option<JoinHandle<()>>> {
+    let Some(stream) = server.data.change_stream().cloned() else { return Ok(None) };
+    let server = Arc::clone(server);
+    let builder = std::thread::Builder::new().name("aryavarth-changes".to_owned());
+    builder.spawn(move || run(&server, &stream)).map(Some)
+}
+
+fn run(server: &Arc<Server>, stream: &ChangeStream) {
+    let mut waiting: Vec<Consumer> = Vec::new();
+    let progress = Arc::<Progress>::default();
+    let watched = Arc::downgrade(&progress);
+    let commit_polls = Data::commit_polls_of_this_thread();
+    server.watchdog.watch(Activity::Changes, move || {
+        Some(watched.upgrade()?.sample()? + commit_polls.load(Ordering::Relaxed))
+    });
+    loop {
+        progress.advance();
+        let is_last = server.data.shutdown().is_closing();
+        waiting.append(&mut server.consumers.0.lock());
+        if !waiting.is_empty() {
+            stream.news.expect_commit();
+        }
+        waiting.retain_mut(|consumer| {
+            progress.advance();
+            serve(server, stream, consumer) == Served::Waiting
+        });
+        if is_last {
+            return;
+        }
+        if expired_keys::describe_some(&server.data, &server.notifier) {
+            stream.news.wake();
+        }
+        if !waiting.is_empty() {
+            std::thread::sleep(PAUSE);
+        }
+        let now = clock::monotonic();
+        let left = waiting.iter().filter_map(|it| Some(it.until?.saturating_sub(now)));
+        stream.news.wait(left.fold(TICK, Duration::min));
+    }
+}
+
+#[derive(PartialEq, Eq)]
+enum Served {
+    Answered,
+    Waiting,
+}
+
+fn serve(server: &Arc<Server>, stream: &ChangeStream, consumer: &mut Consumer) -> Served {
+    if server.clients.get(consumer.recipient.client).is_none() {
+        return Served::Answered;
+    }
+    let is_over = consumer.until.is_some_and(|until| clock::monotonic() >= until)
+        || server.data.shutdown().is_closing();
+    let page = match read(server.cluster.as_deref(), stream, &consumer.query).transpose() {
+        Some(Ok(page)) if page.changes.is_empty() && !is_over => {
+            consumer.query.start = Start::After(page.position);
+            if page.has_more {
+                stream.news.wake();
+            }
+            return Served::Waiting;
+        }
+        Some(page) => page,
+        None => match begin_stream(&server.data, consumer.query.shard) {
+            Ok(_) if !server.data.shutdown().is_closing() => return Served::Waiting,
+            begun => begun.and(Err(NOT_LED)),
+        },
+    };
+    let write = consumer.reply;
+    let job = |_: &Arc<Server>, reply: &mut Reply<'_>| -> CommandResult {
+        page.map(|page| write(&page, reply))
+    };
+    consumer.recipient.answer(server, job, None);
+    Served::Answered
+}
+
+fn read(
+    cluster: Option<&Clustered>,
+    stream: &ChangeStream,
+    query: &Query,
+) -> Result<Option<Page>, CommandError> {
+    let term = |shard: ShardId| match cluster {
+        Some(cluster) => cluster.shards.of(shard).lease().map(|it| Some(it.term)).ok_or(NOT_LED),
+        None => Ok(None),
+    };
+    let (before, page) = (term(query.shard)?, stream.read(query));
+    // A follower may lack changes, or replace them by a snapshot.
+    if term(query.shard)? != before {
+        return Err(NOT_LED);
+    }
+    page.map_err(|error| match error {
+        ReadError::Store(error) => error.into(),
+        error => CommandError::new(error.to_string()),
+    })
+}
+
+/// Gives a stream a valid head, so that consumers have a position. Does nothing while all keys are
+/// locked, as by `SWAPDB`. A commit wakes the thread in both cases. Returns whether it has committed a batch.
+pub(crate) fn begin_stream(data: &Data, shard: ShardId) -> Result<bool, CommandError> {
+    let mut state = data.lock_queue(QueueId::of(shard));
+    if state.locks().cover_all() {
+        return Ok(false);
+    }
+    if !data.leads(&mut state) {
+        return Err(NOT_LED);
+    }
+    Bookkeeping::propose(data, state, |state| state.propose_head(Vec::new())).commit(data)?;
+    Ok(true)
+}

@@ -1,0 +1,152 @@
+//! `SWAPDB`. On a replicated server, one batch moves the keys of two databases.
+//!
+//! A single server only exchanges two names. Log entries name keyspaces by their numbers, so nodes
+//! cannot do that. Of a large collection, only the root and its owner are written.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use aryavarth::{Keyspace, KeyspaceNumber, ScanPosition, WriteBatch};
+use aryavarth_keyspace::Data;
+use aryavarth_keyspace::databases::copy_entry;
+use aryavarth_keyspace::error::{CommandError, CommandResult, LOST};
+use aryavarth_keyspace::handles::batch_limits::RECORD_OVERHEAD;
+use aryavarth_keyspace::scope::Scope;
+use aryavarth_resp::{Command, cmd};
+use aryavarth_settings::MAX_CLUSTERED_VALUE;
+use aryavarth_topology::Database;
+use aryavarth_write_path::{Commands, Note, QueueId, State};
+
+use crate::psync::primary::state::Primary;
+use crate::server::Server;
+
+/// Keys of one step of the scan.
+const STEP: usize = 1024;
+
+const TOO_LARGE: CommandError = CommandError::text(
+    "ERR SWAPDB of a replicated server writes both databases as one entry of at most 64 MiB; nothing \
+     was changed",
+);
+
+/// Exchanges the keys of two databases. Not for workers.
+pub(crate) fn swap_databases(server: &Arc<Server>, databases: [Database; 2]) -> CommandResult {
+    let command = cmd("SWAPDB").number(databases[0].0.into()).number(databases[1].0.into());
+    // Clients that cache keys forget them.
+    server.data.exclusively(|| {
+        server.replica.ledger.prepare_unlogged_change(&server.data)?;
+        server.checkpoints.note_unlogged_change();
+        server.notifier.flush(|| match server.replicated {
+            Some(_) => swap_keys(&server.data, &server.primary, databases, &command),
+            None => swap_keyspaces(&server.data, &server.primary, databases, &command),
+        })
+    })
+}
+
+/// Exchanges the keys of two databases in one batch. Replicas get `description`. The caller must have locked
+/// all keys.
+///
+/// # Errors
+/// If the databases are too large, a record is corrupt, or this node does not lead. Nothing is
+/// written then.
+fn swap_keys(
+    data: &Data,
+    primary: &Primary,
+    databases: [Database; 2],
+    description: &Command,
+) -> CommandResult {
+    let led_in = |state: &mut State| data.leads(state).then(|| state.term());
+    let term = led_in(&mut data.lock_queue(QueueId::FIRST)).ok_or(LOST)?;
+    let [one, other] = databases.map(|database| data.databases().keyspace(database));
+    let mut batch = WriteBatch::new();
+    let of_one = copy_all(one, other.number(), &mut batch)?;
+    let of_other = copy_all(other, one.number(), &mut batch)?;
+    for (keyspace, own, copied) in [(one, &of_one, &of_other), (other, &of_other, &of_one)] {
+        for key in own.difference(copied) {
+            batch.in_keyspace(keyspace.number()).remove(key);
+        }
+    }
+    check_size(&batch)?;
+    batch.set_claim(aryavarth::Claim::Update);
+    let mut state = data.lock_queue(QueueId::FIRST);
+    // Another leader may have written since the scan began.
+    if led_in(&mut state) != Some(term) {
+        return Err(LOST);
+    }
+    if batch.is_empty() {
+        return Ok(());
+    }
+    primary.feed.described_as(std::slice::from_ref(description), || {
+        let notes =
+            if data.change_stream().is_some() { notes(description, &batch) } else { Vec::new() };
+        let proposed = state.propose_noted(batch, notes);
+        drop(state);
+        Ok(data.await_commit(proposed)?)
+    })
+}
+
+/// Exchanges the keyspaces of two databases of a single server, and describes that. The caller must have
+/// locked all keys.
+///
+/// # Errors
+/// If the manifest or the change stream cannot be written.
+fn swap_keyspaces(
+    data: &Data,
+    primary: &Primary,
+    [one, other]: [Database; 2],
+    description: &Command,
+) -> CommandResult {
+    primary.feed.described_as(std::slice::from_ref(description), || {
+        let Some(stream) = data.change_stream() else {
+            if data.may_have_change_stream() {
+                // Removes the head, so that a later run with `changes-keep` reports the gap.
+                let proposed = data.lock_queue(QueueId::FIRST).propose_head(Vec::new());
+                data.await_commit(proposed)?;
+            }
+            return Ok(data.swap_databases(one, other)?);
+        };
+        let [before, after] = stream.brackets(QueueId::FIRST.shard())?;
+        data.commit_locked(before, Vec::new())?;
+        data.swap_databases(one, other)?;
+        let notes = notes(description, &after);
+        if let Err(error) = data.commit_locked(after, notes) {
+            tracing::warn!(?error, "change stream interrupted: SWAPDB is not recorded");
+            primary.feed.restart("SWAPDB is not recorded");
+        }
+        Ok(())
+    })
+}
+
+/// The notes by which one command stands for all effects of a batch.
+fn notes(description: &Command, batch: &WriteBatch) -> Vec<Note> {
+    let (keyspace, commands) = (KeyspaceNumber::DEFAULT, Commands::of(description));
+    let covered = (0..batch.len()).map(|operation| Note::Covered { operation });
+    [Note::Described { keyspace, commands, operations: 0 }].into_iter().chain(covered).collect()
+}
+
+/// Adds a copy of each key to `batch`. Returns the keys.
+fn copy_all(
+    from: &Keyspace,
+    to: KeyspaceNumber,
+    batch: &mut WriteBatch,
+) -> Result<BTreeSet<Vec<u8>>, CommandError> {
+    let (mut keys, mut position) = (BTreeSet::new(), Some(ScanPosition::START));
+    while let Some(at) = position {
+        let scanned = from.scan(at, STEP, |entry| {
+            if Scope::All.has(entry.key)
+                && check_size(batch).is_ok()
+                && keys.insert(entry.key.to_vec())
+            {
+                copy_entry(&entry, to, batch);
+            }
+        })?;
+        scanned.corruption.map_or(Ok(()), Err)?;
+        check_size(batch)?;
+        position = scanned.next;
+    }
+    Ok(keys)
+}
+
+fn check_size(batch: &WriteBatch) -> CommandResult {
+    let size = batch.bytes() + batch.len() as u64 * RECORD_OVERHEAD;
+    if size <= MAX_CLUSTERED_VALUE { Ok(()) } else { Err(TOO_LARGE) }
+}

@@ -1,0 +1,207 @@
+//! The fourth stage: runs a request as a [unit](crate::run::unit), and decides whether its result stands.
+
+use aryavarth_acl::spec::Special;
+use aryavarth_base::clock;
+use aryavarth_connections::net::Output;
+use aryavarth_connections::session::Session;
+use aryavarth_connections::session::waiting::NeededLeadership;
+use aryavarth_connections::stats::{Kind, Outcome};
+use aryavarth_keyspace::error::{CommandError, LOST, Needs};
+use aryavarth_keyspace::handles::access::Source;
+use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_resp::{Args, Protocol, Reply};
+use aryavarth_write_path::BatchId;
+
+use super::confirm::Confirmed;
+use super::evaluate::{Halt, Wait};
+use super::lock::Place;
+use super::obstacle::Obstacle;
+use super::route::RoutedRequest;
+use crate::command::Registered;
+use crate::jobs::Class;
+use crate::run::{After, Handler, ServerContext, Turn, corruption, timing, transaction};
+
+/// A request that has run on its worker for the last time.
+pub(super) struct Ran {
+    pub place: Place,
+    /// Where its reply begins in the output.
+    pub start: usize,
+    /// The batch that must be committed before the reply is sent.
+    pub depends: Option<BatchId>,
+    pub after: After,
+    pub outcome: Outcome,
+    pub kind: Option<Kind>,
+    /// For a transaction, the class of its job.
+    pub class: Option<Class>,
+    /// Bytes of the commands of a transaction.
+    pub queued_bytes: usize,
+}
+
+impl Turn<'_> {
+    /// Runs a request, and writes its result or its error to `output`.
+    #[inline(always)]
+    pub(super) fn run(
+        &mut self,
+        session: &mut Session,
+        output: &mut Output,
+        spec: &'static Registered,
+        args: Args<'_>,
+        place: Place,
+    ) -> Result<Ran, Halt> {
+        if self.has_outdated_view(session, spec) {
+            return Err(Wait::Until(clock::monotonic()).into());
+        }
+        let data = self.access.data;
+        let start = output.end();
+        let protocol = session.protocol();
+        let sender = session.sender();
+        let kind = timing::kind_of(session, spec);
+        let (class, queued_bytes) = match session.transaction() {
+            Some(it) if spec.special == Special::Exec => {
+                (Some(transaction::class_of(it)), it.memory())
+            }
+            _ => (None, 0),
+        };
+        self.begin_run(session, spec, place);
+        let how = (Mode::Single, place.visibility);
+        let mut context = ServerContext::new(self, session, spec.entry(), place.queue_id, how);
+        let most = start.saturating_add(data.longest_reply(sender));
+        let mut reply = data.reply(output.buffer(), protocol, sender).up_to(most);
+        let mut result = context.run(args, &mut reply);
+        let is_cut = reply.is_cut();
+        data.memory().hand_over(&reply);
+        let depends = context.call.depends;
+        let after = match context.after {
+            // A transaction of an operator may itself wait for a replacement.
+            After::Job(job) if !matches!(class, Some(Class::Administration)) => {
+                After::Job(self.pin_view(session, spec, job))
+            }
+            after => after,
+        };
+        self.end_run(session, place);
+        if let Err(CommandError::Again(needs)) = result {
+            self.discard_run(session, output, start);
+            return Err(provide(needs, session).into());
+        }
+        // No step of a replacement has run while a writer held its queue.
+        if !place.is_writer
+            && !matches!(after, After::Task)
+            && self.has_outdated_view(session, spec)
+        {
+            self.discard_run(session, output, start);
+            return Err(Wait::Until(clock::monotonic()).into());
+        }
+        if is_cut && result.is_ok() {
+            output.truncate(start);
+            result = session.end_with_long_reply();
+        }
+        if place.needed != NeededLeadership::None {
+            match RoutedRequest::new(self, session, spec, args).confirm_run(place, depends, &after)
+            {
+                Confirmed::Yes => {}
+                Confirmed::Later(wait) => {
+                    self.discard_run(session, output, start);
+                    return Err(wait.into());
+                }
+                Confirmed::No => {
+                    self.unit.discard();
+                    result = Err(LOST);
+                }
+            }
+        }
+        let outcome = Outcome::from(&result);
+        if let Err(error) = result {
+            let may_have_written = place.is_writer && depends.is_some() && !spec.is_script();
+            if !may_have_written && self.awaits_repair(session, spec, &error) {
+                self.discard_run(session, output, start);
+                return Err(Wait::Job.into());
+            }
+            output.truncate(start);
+            self.server.note_error(sender, &error);
+            self.write_error(output, protocol, &error);
+        }
+        Ok(Ran { place, start, depends, after, outcome, kind, class, queued_bytes })
+    }
+
+    #[inline(always)]
+    fn begin_run(&mut self, session: &Session, spec: &Registered, place: Place) {
+        if let NeededLeadership::Of(leading) = place.needed {
+            self.access.source = Source::Leader(leading.term);
+        }
+        self.serve_waiters();
+        // Both after the lock of the queue: other writes, or `SWAPDB`, may have run while this
+        // command waited for it.
+        self.access.reader.refresh_time();
+        self.access.select(session.database());
+        self.access.tally = session.waiting().tally();
+        session.client().note_command(spec.id);
+        if place.is_attempt {
+            self.access.attempt.begin();
+        }
+    }
+
+    #[inline(always)]
+    fn end_run(&mut self, session: &mut Session, place: Place) {
+        if place.is_attempt {
+            if !self.access.attempt.has_missed() {
+                self.cold_reads.found();
+            }
+            self.access.end_attempt();
+        }
+        if self.access.has_found_collection {
+            self.access.has_found_collection = false;
+            session.expect_elements();
+        }
+    }
+
+    /// Whether the request has met a corrupt record, and is woken after its repair.
+    #[cold]
+    fn awaits_repair(
+        &self,
+        session: &mut Session,
+        spec: &'static Registered,
+        error: &CommandError,
+    ) -> bool {
+        if let Some(cluster) = &self.server.cluster
+            && (spec.is_script() || matches!(spec.entry().1, Handler::Data(_)))
+            && let Some(repair) =
+                corruption::repair(self.server, error, session.waiting_mut().count_repair())
+        {
+            self.server.jobs.retry_after_task(&cluster.runtime, self.worker(), session, repair);
+            return true;
+        }
+        false
+    }
+
+    /// Drops the reply and the effects of a request that runs again. Its writes are undone already.
+    #[cold]
+    fn discard_run(&mut self, session: &mut Session, output: &mut Output, start: usize) {
+        output.truncate(start);
+        self.unit.discard();
+        session.waiting_mut().note_undone_run(self.access.tally);
+    }
+
+    #[cold]
+    fn write_error(&self, output: &mut Output, protocol: Protocol, error: &CommandError) {
+        if error.may_retry() {
+            output.note_retry();
+        }
+        let text = error.to_string();
+        self.stats.error(&text);
+        Reply::new(output.buffer(), protocol).error(&text);
+    }
+}
+
+/// Prepares the next run of a request. Returns what it waits for.
+#[cold]
+fn provide(needs: Needs, session: &mut Session) -> Wait {
+    match needs {
+        Needs::Records => return Wait::Disk,
+        // A request without further attempts leaves its worker, if it can.
+        Needs::BlockingReads | Needs::OtherThread => session.waiting_mut().end_attempts(),
+        Needs::RecordsLock => session.waiting_mut().require_records_lock(),
+        Needs::NextTurn => {}
+        Needs::Catalog => return Wait::Obstacle(Obstacle::Catalog),
+    }
+    Wait::Until(clock::monotonic())
+}

@@ -1,0 +1,200 @@
+//! Forwards commands to other nodes, for clients without cluster support (`routing = "forward"`).
+//!
+//! ```text
+//!  keys of one shard     ─▶ the whole command to its leader, for HIMPORT SET with its fieldset
+//!  MULTI … EXEC          ─▶ the whole transaction, at once
+//!  MGET DEL UNLINK EXISTS TOUCH of several shards ─▶ a part to each; the answers are put together
+//!  WATCH                 ─▶ its leader, which keeps the watch until EXEC
+//!  KEYS SCAN DBSIZE FLUSHALL … ─▶ the leaders of all shards
+//!  anything else of several shards ─▶ refused: it could not be one step
+//! ```
+
+use std::sync::Arc;
+
+use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::flags::Flags;
+use aryavarth_connections::stats::Kind;
+use aryavarth_node::Slots;
+use aryavarth_resp::{Args, Command as Words, OwnedRequest};
+use aryavarth_topology::{ShardId, Slot};
+use aryavarth_write_path::QueueId;
+
+use super::evaluate::{Flow, Wait};
+use super::route::RoutedRequest;
+use crate::command::Registered;
+use crate::proxy::keyspace::{KeyspaceCommand, KeyspaceRequest};
+use crate::proxy::scatter::{Joining, Part, gather};
+use crate::proxy::watch::{EarlierWatch, forward_watch, forward_watched};
+use crate::proxy::{ForwardedRequests, Harm, forward, forward_waiting};
+use crate::run::timing::kind_of;
+use crate::scripting::Scripting;
+
+/// How a command reaches several shards.
+pub(crate) enum Fanout {
+    Keys(Vec<Part>),
+    AllShards(KeyspaceCommand),
+}
+
+/// Follows the command's tips for clients of a cluster. `None` if the command cannot be split.
+fn joining(spec: &Registered) -> Option<Joining> {
+    match spec.tips {
+        ["request_policy:multi_shard"] => Some(Joining::List),
+        ["request_policy:multi_shard", "response_policy:agg_sum"] => Some(Joining::Sum),
+        _ => None,
+    }
+}
+
+/// Splits a command by shard; `None` if it cannot be split.
+pub(crate) fn parts(spec: &'static Registered, args: Args<'_>, slots: &Slots) -> Option<Vec<Part>> {
+    joining(spec)?;
+    let mut parts: Vec<Part> = Vec::new();
+    for (place, key) in spec.keys(&args).enumerate() {
+        let shard = slots.owner_of(Slot::of(&args[key]));
+        match parts.iter_mut().find(|part| part.shard == shard) {
+            Some(part) => part.places.push(place),
+            None => parts.push(Part { shard, places: vec![place] }),
+        }
+    }
+    Some(parts)
+}
+
+impl RoutedRequest<'_, '_> {
+    /// Forwards a command to the leader of a shard. The client gets the reply once the leader has
+    /// answered.
+    pub(crate) fn forward(&mut self, shard: ShardId) -> Flow {
+        let kind = kind_of(self.session, self.spec);
+        let mut forwarded = self.of_client(&portable(&self.server.scripting, self.args));
+        if self.spec.special == Special::Exec {
+            let queue = self.session.end_transaction().unwrap_or_default();
+            let queued = queue
+                .commands()
+                .map(|(_, queued)| portable(&self.server.scripting, queued).packed());
+            forwarded = forwarded.after_queueing(queued);
+        }
+        if self.spec.special == Special::HimportSet
+            && let Some(fieldset) = self.args.get(3).and_then(|name| self.session.fieldset(name))
+        {
+            // Only this node knows what the client has prepared.
+            forwarded = forwarded.after([fieldset.request().iter().collect::<Words>().packed()]);
+        }
+        if self.spec.waits_for_keys() {
+            return self.forward_waiting(shard, forwarded);
+        }
+        let awaited = self.turn.awaited(self.session, kind);
+        self.session.begin_forwarding(awaited);
+        let server = Arc::clone(self.server);
+        match self.spec.special {
+            Special::Watch => {
+                let earlier = match self.session.watched().take_ticket() {
+                    Some(ticket) => EarlierWatch::Parked(ticket),
+                    None if self.session.watched().is_empty() => EarlierWatch::Nothing,
+                    None => EarlierWatch::Lost,
+                };
+                let remote = self.session.watch_remotely(self.args.from(1), QueueId::of(shard));
+                self.reply_later(forward_watch(server, shard, forwarded, (earlier, remote)))
+            }
+            Special::Exec if !self.session.watched().is_empty() => {
+                let ticket = self.session.watched().take_ticket();
+                self.turn.unwatch(self.session);
+                self.reply_later(forward_watched(server, shard, forwarded, ticket))
+            }
+            // The leader ends a long read once this node no longer waits for it.
+            _ if kind == Some(Kind::Read) => {
+                self.reply_unless_left(forward(server, shard, forwarded))
+            }
+            _ => self.reply_later(forward(server, shard, forwarded)),
+        }
+    }
+
+    /// Forwards a command that may wait until one of its keys is written, or until its client
+    /// leaves.
+    fn forward_waiting(&self, shard: ShardId, forwarded: ForwardedRequests) -> Flow {
+        self.reply_unless_left(forward_waiting(Arc::clone(self.server), shard, forwarded));
+        Flow::Blocked(Wait::Leader)
+    }
+
+    fn reply_unless_left(&self, answer: impl Future<Output = Vec<u8>> + Send + 'static) -> Flow {
+        let client = Arc::clone(self.session.client());
+        self.reply_later(async move {
+            tokio::select! {
+                reply = answer => reply,
+                () = client.has_left() => Vec::new(),
+            }
+        })
+    }
+
+    fn ask_all_shards(&mut self, command: KeyspaceCommand) -> Flow {
+        let forwarded = self.of_client(&self.args.iter().collect());
+        let words = OwnedRequest::copy(self.args);
+        let answer = KeyspaceRequest::run(Arc::clone(self.server), command, words, forwarded);
+        let awaited = self.turn.awaited(self.session, kind_of(self.session, self.spec));
+        self.session.begin_forwarding(awaited);
+        match command {
+            // It must not end half done.
+            KeyspaceCommand::Flush => self.reply_later(answer),
+            _ => self.reply_unless_left(answer),
+        }
+    }
+
+    /// Sends each part of a command to the leader of its shard, and combines the replies.
+    pub(crate) fn scatter(&mut self, fanout: Fanout) -> Flow {
+        let parts = match fanout {
+            Fanout::Keys(parts) => parts,
+            Fanout::AllShards(command) => return self.ask_all_shards(command),
+        };
+        let keys: Vec<usize> = self.spec.keys(&self.args).collect();
+        let request = |part: Part| {
+            let own = part.places.iter().filter_map(|place| self.args.get(keys[*place]));
+            (self.of_client(&self.args.iter().take(1).chain(own).collect()), part)
+        };
+        let (forwarded, protocol) =
+            (parts.into_iter().map(request).collect(), self.session.protocol());
+        let (server, joining) =
+            (Arc::clone(self.server), joining(self.spec).unwrap_or(Joining::Sum));
+        let awaited = self.turn.awaited(self.session, kind_of(self.session, self.spec));
+        self.session.begin_forwarding(awaited);
+        self.reply_later(gather(server, forwarded, joining, protocol))
+    }
+
+    /// A request with the user, the protocol and the database of this client.
+    fn of_client(&self, request: &Words) -> ForwardedRequests {
+        let harm = if self.spec.flags.contains(Flags::READONLY) { Harm::None } else { Harm::Twice };
+        let (user, session) = (self.session.user(), &*self.session);
+        ForwardedRequests::of_client(
+            user.name(),
+            session.protocol(),
+            session.database(),
+            harm,
+            request.packed(),
+        )
+    }
+
+    fn reply_later(&self, reply: impl Future<Output = Vec<u8>> + Send + 'static) -> Flow {
+        if let Some(cluster) = &self.server.cluster {
+            self.server.jobs.reply_from_task(
+                &cluster.runtime,
+                self.turn.worker(),
+                self.session,
+                reply,
+            );
+        }
+        Flow::Blocked(Wait::Job)
+    }
+}
+
+/// The request as another node can run it. Each node knows only its own scripts, so `EVALSHA`
+/// becomes `EVAL`.
+fn portable(scripting: &Scripting, args: Args<'_>) -> Words {
+    let name = match args.get(0) {
+        Some(name) if name.eq_ignore_ascii_case(b"evalsha") => "EVAL",
+        Some(name) if name.eq_ignore_ascii_case(b"evalsha_ro") => "EVAL_RO",
+        _ => return args.iter().collect(),
+    };
+    match args.get(1).and_then(|sha| scripting.find(sha)) {
+        Some(script) => {
+            let words = [name.as_bytes(), script.body()].into_iter();
+            words.chain(args.iter().skip(2)).collect()
+        }
+        None => args.iter().collect(),
+    }
+}

@@ -1,0 +1,104 @@
+//! The server as its node sees it.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use aryavarth_node::{ExpiringCertificate, Host, Later, NodeError, Policy, SearchState};
+use aryavarth_replication::{Messages, Timing, Watchdog};
+use aryavarth_settings::Config;
+use aryavarth_topology::shared::Profile;
+use aryavarth_topology::{META_GROUP, NodeId, ShardId, Topology};
+use aryavarth_write_path::QueueId;
+use bytes::Bytes;
+
+use crate::cluster_wide::{adopt, compare};
+use crate::proxy::{answer_peer_requests, replicated};
+use crate::search::status;
+use crate::server::Server;
+
+pub(crate) struct ServerHost(pub Weak<Server>);
+
+impl Host for ServerHost {
+    fn is_quiet(&self, shard: ShardId) -> bool {
+        let Some(server) = self.0.upgrade().filter(|_| shard != META_GROUP) else { return true };
+        server.data.is_quiet(QueueId::of(shard))
+    }
+
+    fn renew(&self, shard: ShardId) {
+        if let Some(server) = self.0.upgrade() {
+            server.data.renew_queue(QueueId::of(shard));
+        }
+    }
+
+    fn answer(&self, from: NodeId, requests: Bytes) -> Later<Bytes> {
+        let server = self.0.upgrade();
+        Box::pin(async move {
+            let Some(server) = server else { return Bytes::new() };
+            answer_peer_requests(&server, from, &requests).await
+        })
+    }
+
+    fn accept_pipe(&self, incoming: Messages) -> Option<Messages> {
+        let server = self.0.upgrade()?;
+        let (cluster, replicated) = (server.cluster.as_deref()?, server.replicated.as_ref()?);
+        replicated::accept_link(cluster, replicated, &server.workers, incoming)
+    }
+
+    fn search_state(&self) -> SearchState {
+        self.0.upgrade().map(|server| status::of_node(&server)).unwrap_or_default()
+    }
+
+    fn watchdog(&self) -> Arc<Watchdog> {
+        match self.0.upgrade() {
+            Some(server) => Arc::clone(&server.watchdog),
+            None => Arc::new(Watchdog::for_node(Timing::default())),
+        }
+    }
+
+    fn expiring_certificates(&self) -> Vec<ExpiringCertificate> {
+        self.0.upgrade().map(|server| server.tls.expiries().expiring()).unwrap_or_default()
+    }
+
+    fn policy(&self) -> Policy {
+        let Some(server) = self.0.upgrade() else { return Policy::of(&Config::default()) };
+        Policy::of(&server.config.current())
+    }
+
+    fn restricts_clients(&self) -> bool {
+        let login = self.0.upgrade().map(|server| server.acl.default_login());
+        !login.is_some_and(|it| it.needs_no_authentication() && it.last_seen().is_unrestricted())
+    }
+
+    fn adopt(&self, topology: &Topology) {
+        if let Some(server) = self.0.upgrade() {
+            adopt::adopt(&server, topology);
+        }
+    }
+
+    fn profile(&self) -> Profile {
+        self.0
+            .upgrade()
+            .map(|server| compare::profile(&server.acl, &server.config))
+            .unwrap_or_default()
+    }
+
+    fn profile_digest(&self) -> Option<u64> {
+        self.0.upgrade().map(|server| compare::digest(&server.shared, &server.acl, &server.config))
+    }
+
+    fn measurements(&self, since: u64) -> Option<String> {
+        self.0.upgrade()?.instance.measurements.get().map(|encode| encode(since))
+    }
+
+    fn shutdown(&self, why: NodeError) {
+        if let Some(server) = self.0.upgrade() {
+            server.shutdown_because(why);
+        }
+    }
+
+    fn note_sync(&self, took: Duration, outcome: &aryavarth::Result<()>) {
+        if let Some(server) = self.0.upgrade() {
+            server.log.metrics.sync(took, outcome);
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Serves reads while new data takes the place of the old, after the commit of a [replacement](crate::replacement).
+//!
+//! A read that names its keys finds them through the current [`KeyView`], and does not wait. Other requests cannot be
+//! answered from keys that are spread over two keyspaces, or need the lock that the replacement holds: scans, counts,
+//! searches, scripts and transactions. They wait until the replacement has ended. Writes wait only briefly.
+
+use std::time::Duration;
+
+use aryavarth_acl::spec::flags::{Categories, Flags};
+use aryavarth_base::clock;
+use aryavarth_connections::session::Session;
+use aryavarth_keyspace::error::CommandError;
+use aryavarth_keyspace::handles::access::KeyView;
+
+use super::evaluate::{Halt, Wait};
+use crate::command::Registered;
+use crate::jobs::Job;
+use crate::replacement::PROPAGATION_DELAY;
+use crate::run::Turn;
+
+/// Maximum time for which a request waits. A replacement does not end while the disk of a node is full, for example.
+const MAX_WAIT: Duration = Duration::from_secs(30);
+/// Maximum time for which a write waits. It covers the time that a node needs to learn that the replacement has ended. A longer
+/// wait would delay the reads behind the write on a multiplexed connection.
+const MAX_WRITE_WAIT: Duration = Duration::from_millis(250);
+/// How often a waiting request is evaluated again.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
+
+const STILL_REPLACING: CommandError = CommandError::retry(
+    "TRYAGAIN The data is still being replaced; until then, only reads of named keys are answered",
+);
+
+/// What a request needs of the data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Dependency {
+    None,
+    NamedKeys,
+    /// The complete databases, or the new functions and indexes.
+    Everything,
+}
+
+fn dependency(session: &Session, spec: &Registered) -> Dependency {
+    let uses_catalog = spec.categories.intersects(Categories::SEARCH)
+        // `SCRIPT KILL` must be able to end a script for which the replacement waits.
+        || spec.categories.intersects(Categories::SCRIPTING) && !spec.flags.contains(Flags::ALLOW_BUSY);
+    if session.sender().is_trusted() || spec.flags.contains(Flags::ADMIN) {
+        Dependency::None
+    } else if spec.needs_lock() {
+        Dependency::Everything
+    } else if spec.flags.contains(Flags::LOADING) {
+        Dependency::None
+    } else if spec.is_about_all_keys || uses_catalog {
+        Dependency::Everything
+    } else if spec.key_specs.is_empty() {
+        Dependency::None
+    } else {
+        Dependency::NamedKeys
+    }
+}
+
+impl Turn<'_> {
+    /// Chooses the view of a request, or postpones the request if the current view cannot answer it.
+    #[inline(always)]
+    pub(super) fn choose_view(&mut self, session: &Session, spec: &Registered) -> Result<(), Halt> {
+        self.access.view = KeyView::Database;
+        match self.server.loading.views.current() {
+            KeyView::Database => Ok(()),
+            view => self.choose_new_data(session, spec, view),
+        }
+    }
+
+    #[cold]
+    fn choose_new_data(
+        &mut self,
+        session: &Session,
+        spec: &Registered,
+        view: KeyView,
+    ) -> Result<(), Halt> {
+        // The nodes learn of the commit at different times. None of them may show the new data while the leader of another
+        // shard, or the next leader of this one, could still show the old data.
+        let is_unannounced = view == KeyView::Staged
+            && self.server.cluster.is_some()
+            && self.server.loading.views.age() < PROPAGATION_DELAY;
+        let now = clock::monotonic();
+        let max_wait = if spec.flags.contains(Flags::WRITE) { MAX_WRITE_WAIT } else { MAX_WAIT };
+        match dependency(session, spec) {
+            Dependency::None => Ok(()),
+            Dependency::NamedKeys if !is_unannounced => {
+                self.access.view = view;
+                Ok(())
+            }
+            _ if now < self.read_at + max_wait => Err(Wait::Until(now + RETRY_DELAY).into()),
+            _ => Err(STILL_REPLACING.into()),
+        }
+    }
+
+    /// Returns whether the view has changed since the request was admitted, so that the request must start again.
+    #[inline(always)]
+    pub(super) fn has_outdated_view(&self, session: &Session, spec: &Registered) -> bool {
+        self.server.loading.views.current() != self.access.view
+            && dependency(session, spec) != Dependency::None
+    }
+
+    /// Wraps the job of a request, so that the view of the request stays valid until the job has ended.
+    #[cold]
+    pub(super) fn pin_view(&self, session: &Session, spec: &Registered, job: Job) -> Job {
+        if dependency(session, spec) == Dependency::None {
+            return job;
+        }
+        let pinned = self.server.loading.views.pin(self.access.view);
+        Box::new(move |server, reply| {
+            let _pinned = pinned;
+            job(server, reply)
+        })
+    }
+}

@@ -1,0 +1,199 @@
+//! Decides where the command of a client runs on a replicated server.
+//!
+//! ```text
+//!  PING AUTH HELLO SELECT INFO ROLE CLUSTER …  ─▶ on this node, also without a leader
+//!  all others ─▶ on the leader: here, or the whole connection goes through a tunnel from now on
+//! ```
+//!
+//! After `READONLY`, reads and administrative commands stay on this node.
+//!
+//! # Invariant
+//! - A connection is served by one leader in one term. It is closed when that term ends, as its
+//!   watched keys, subscriptions and cached values would be wrong at the next leader.
+
+use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::flags::Flags;
+use aryavarth_base::clock;
+use aryavarth_connections::net::tunnel::Owner;
+use aryavarth_connections::session::Session;
+use aryavarth_connections::session::handover::Handover;
+use aryavarth_keyspace::error::CommandError;
+use aryavarth_keyspace::{Data, ReadFrom};
+use aryavarth_node::Clustered;
+use aryavarth_replication::Timeout;
+use aryavarth_resp::Args;
+use aryavarth_topology::{Mode, NodeId, Slot};
+
+use super::evaluate::Wait;
+use super::route::{KeyLocation, Route, await_change, wait};
+use crate::command::Registered;
+use crate::command::cluster::without_cluster;
+use crate::command::connection::is_wrong_login;
+use crate::proxy::replicated::{Replicated, SHARD};
+use crate::scripting::Scripting;
+use crate::server::Server;
+
+/// How long a command waits for a leader. Longer than in a sharded cluster, whose clients retry.
+const LEADER_TIMEOUT: Timeout = Timeout::from_secs(5);
+
+const NO_LEADER: CommandError =
+    CommandError::retry("MASTERDOWN No leader: this node cannot reach a majority of the nodes");
+const NOT_REPLICATED: CommandError =
+    CommandError::text("ERR This node belongs to a sharded cluster: start it with --cluster");
+const SHUTDOWN_IN_TUNNEL: CommandError = CommandError::text(
+    "ERR This connection is passed on to the leader: send SHUTDOWN on a new connection",
+);
+
+/// What a command needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Need {
+    /// Only the node of its connection.
+    Node,
+    /// The same, for an operator of the cluster.
+    Operation,
+    /// The state of the leader: channels, scripts, clients, settings.
+    Leader,
+    /// The keys.
+    Data,
+}
+
+fn need(scripting: &Scripting, session: &Session, spec: &Registered) -> Need {
+    if !spec.key_specs.is_empty() || spec.is_about_all_keys {
+        return Need::Data;
+    }
+    let has_chosen_node = matches!(session.reads(), ReadFrom::Replicas { .. });
+    match spec.full_name {
+        "exec" if session.transaction().is_some_and(|it| !it.has_errors()) => Need::Data,
+        "swapdb" => Need::Data,
+        "dumpdata" | "replconf" | "sync" | "psync" => Need::Leader,
+        name if name.starts_with("cluster|") => Need::Operation,
+        "auth" | "hello" | "ping" | "echo" | "select" | "reset" | "quit" | "client|setname"
+        | "client|getname" | "client|setinfo" | "readonly" | "readwrite" | "info" | "role"
+        | "shutdown" => Need::Node,
+        // A follower runs the scripts of clients that read from it.
+        "script|kill" | "function|kill" | "function|stats"
+            if scripting.running.oldest().is_some() =>
+        {
+            Need::Node
+        }
+        _ if has_chosen_node && spec.flags.contains(Flags::ADMIN) => Need::Node,
+        _ => Need::Leader,
+    }
+}
+
+/// A node of a replicated server, as the router of one command.
+pub(super) struct Router<'s> {
+    pub server: &'s Server,
+    pub cluster: &'s Clustered,
+    pub replicated: &'s Replicated,
+}
+
+impl<'s> Router<'s> {
+    /// `None` unless the server is replicated.
+    #[inline]
+    pub fn of(server: &'s Server) -> Option<Router<'s>> {
+        let (replicated, cluster) = (server.replicated.as_ref()?, server.cluster.as_deref()?);
+        Some(Router { server, cluster, replicated })
+    }
+
+    /// Where a command runs. All keys count as keys of one slot.
+    pub fn locate(&self, session: &mut Session, spec: &Registered, args: Args<'_>) -> KeyLocation {
+        let leadership = &self.replicated.leadership;
+        if session.tied_term().is_some_and(|term| !leadership.continues(term)) {
+            return KeyLocation::Decided(close(session));
+        }
+        let need = need(&self.server.scripting, session, spec);
+        if matches!(need, Need::Node | Need::Operation) {
+            return self.locate_on_node(session, spec, args, need);
+        }
+        if let Err(error) = self.check_mode(session) {
+            return KeyLocation::Decided(Route::Refused(error));
+        }
+        if !session.has_used_leader()
+            && let Some(term) = leadership.term()
+        {
+            session.use_leader(term);
+        }
+        match need {
+            Need::Data => KeyLocation::Slot(SHARD, Slot::of(b"")),
+            _ if session.has_used_leader() => KeyLocation::Nowhere,
+            _ => KeyLocation::Decided(match leadership.other_leader() {
+                Some(leader) => self.pass_on(session, leader),
+                None => wait(&self.server.data, session),
+            }),
+        }
+    }
+
+    fn locate_on_node(
+        &self,
+        session: &mut Session,
+        spec: &Registered,
+        args: Args<'_>,
+        need: Need,
+    ) -> KeyLocation {
+        let leadership = &self.replicated.leadership;
+        if session.is_tunnelled() && spec.full_name == "shutdown" {
+            return KeyLocation::Decided(Route::Refused(SHUTDOWN_IN_TUNNEL));
+        }
+        match need {
+            Need::Operation => session.operate_cluster(),
+            _ => session.greet(|| leadership.term()),
+        }
+        // The leader may have users that this node lacks: newer ones, or those of its own file.
+        if matches!(spec.special, Special::Auth | Special::Hello)
+            && let Some(leader) = leadership.other_leader()
+            && is_wrong_login(&self.server.acl, spec, args)
+        {
+            return KeyLocation::Decided(self.pass_on(session, leader));
+        }
+        KeyLocation::Nowhere
+    }
+
+    /// Fails unless one shard has all keys. The node is about to stop if the cluster is sharded.
+    fn check_mode(&self, session: &Session) -> Result<(), CommandError> {
+        if session.has_used_leader() && self.cluster.shards.slots().splits() == 0 {
+            return Ok(());
+        }
+        match self.cluster.views.newest().topology.as_ref().map(|topology| topology.mode()) {
+            Some(Mode::Replicated) if self.cluster.shards.slots().splits() == 0 => Ok(()),
+            Some(_) => Err(NOT_REPLICATED),
+            None => Err(without_cluster(self.server.cluster.as_deref())),
+        }
+    }
+
+    /// Passes the connection on to the leader, from the current request on.
+    pub fn pass_on(&self, session: &mut Session, leader: NodeId) -> Route {
+        if !session.can_be_handed_over() {
+            return close(session);
+        }
+        let Router { server, cluster, replicated } = self;
+        let link = replicated.to_leader.link(cluster, replicated, &server.workers, leader);
+        let owner = Owner::of(session.client());
+        if let Some(tunnel) = link.and_then(|link| link.open(owner, &Handover::encode(session))) {
+            session.enter_tunnel(tunnel);
+            Route::Later(Wait::Tunnel)
+        } else {
+            wait(&self.server.data, session)
+        }
+    }
+}
+
+/// The route of a command that has found no leader so far. In the end, its connection is closed, so
+/// that the client looks for another node.
+pub(super) fn without_leader(data: &Data, session: &mut Session) -> Route {
+    let now = clock::monotonic();
+    let waited = session.waiting().time_without_leader(now);
+    let timeout = data.timing().of(LEADER_TIMEOUT);
+    if let Some(waited) = waited.filter(|waited| *waited < timeout) {
+        return await_change(data, session, timeout - waited);
+    }
+    session.close();
+    Route::Refused(NO_LEADER)
+}
+
+/// Closes a connection without running its request. Clients of Sentinel then look for the new leader;
+/// some of them repeat an error for ever.
+fn close(session: &mut Session) -> Route {
+    session.close();
+    Route::Later(Wait::Until(clock::monotonic()))
+}

@@ -1,0 +1,451 @@
+//! The second stage: where a command runs. On this node, on another one, or on none for now.
+//!
+//! ```text
+//!  keys ─▶ one slot? ─▶ its shard ─▶ led here? ── yes ──▶ evaluated; then: still led here?
+//!            │ no                       ├ by another ──▶ MOVED slot host:port
+//!         CROSSSLOT                     └ unknown ─────▶ waits a little; then CLUSTERDOWN
+//! ```
+//!
+//! Only a valid leader may answer a command that has written nothing. So its lease is checked
+//! before and, in `confirm`, after the evaluation. Writes are bound to the term instead.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::flags::{Categories, Flags};
+use aryavarth_base::clock;
+use aryavarth_connections::net::Output;
+use aryavarth_connections::session::Session;
+use aryavarth_connections::session::waiting::{Leading, NeededLeadership};
+use aryavarth_keyspace::error::{CommandError, LEADERLESS, LOADING, RESERVED};
+use aryavarth_keyspace::handles::access::Source;
+use aryavarth_keyspace::scope::Scope;
+use aryavarth_keyspace::{Data, ReadFrom, Sender};
+use aryavarth_node::{Authority, reserved};
+use aryavarth_replication::{ReadPolicy, Timeout};
+use aryavarth_resp::Args;
+use aryavarth_settings::{Reads, Routing};
+use aryavarth_topology::{NodeId, ShardId, Slot};
+use aryavarth_write_path::{QueueId, Readiness};
+
+use super::evaluate::{Flow, Halt, Wait};
+use super::forward::{Fanout, parts};
+use super::obstacle::Obstacle;
+use super::replicated::{self, Router};
+use crate::command::Registered;
+use crate::command::cluster::without_cluster;
+use crate::proxy::scatter::Part;
+use crate::run::Turn;
+use crate::search::status;
+use crate::server::Server;
+
+/// How long a command waits for its shard to have a leader.
+const LEADER_TIMEOUT: Timeout = Timeout::from_secs(2);
+/// Delay after a race with a split, a new term, or the entries that a follower applies.
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(2);
+/// Time alone changes some routes, as that of an isolated leader. No event announces that.
+const LONGEST_SLEEP: Duration = Duration::from_millis(100);
+
+pub(crate) enum Route {
+    Here(NeededLeadership),
+    /// Check again after a wait.
+    Later(Wait),
+    /// Forward it to the leader of this shard.
+    Forward(ShardId),
+    /// Forward its parts to the leaders of several shards.
+    Scatter(Fanout),
+    Refused(CommandError),
+}
+
+/// Where the keys of a command are.
+pub(super) enum KeyLocation {
+    /// The command has no keys.
+    Nowhere,
+    /// All keys are in this slot, or at least in this shard.
+    Slot(ShardId, Slot),
+    /// The keys are in several shards, and the command can be split.
+    Shards(Vec<Part>),
+    /// The route does not depend on the keys.
+    Decided(Route),
+}
+
+impl Turn<'_> {
+    /// Returns the leadership that a request relies on, if it runs on this node.
+    #[inline(always)]
+    pub(super) fn route(
+        &mut self,
+        session: &mut Session,
+        output: &mut Output,
+        spec: &'static Registered,
+        args: Args<'_>,
+    ) -> Result<NeededLeadership, Halt> {
+        if self.server.cluster.is_none() {
+            return match spec.keys(&args).any(|key| reserved::is_reserved(&args[key])) {
+                true => Err(RESERVED.into()),
+                false => Ok(NeededLeadership::None),
+            };
+        }
+        let flow = match RoutedRequest::new(self, session, spec, args).route() {
+            Route::Here(needed) => return Ok(needed),
+            Route::Later(wait) => Flow::Retry(wait),
+            Route::Forward(shard) => {
+                self.permit_queued(session)?;
+                RoutedRequest::new(self, session, spec, args).forward(shard)
+            }
+            Route::Scatter(parts) => RoutedRequest::new(self, session, spec, args).scatter(parts),
+            Route::Refused(error) => {
+                self.reject_misplaced(session, output, spec, &error);
+                Flow::Next
+            }
+        };
+        Err(Halt::Flow(flow))
+    }
+}
+
+/// A request for a known command. Its methods decide which node answers it, forward it, and confirm the
+/// leadership after its evaluation.
+pub(super) struct RoutedRequest<'r, 's> {
+    pub turn: &'r mut Turn<'s>,
+    pub server: &'s Arc<Server>,
+    pub session: &'r mut Session,
+    pub spec: &'static Registered,
+    pub args: Args<'r>,
+}
+
+impl<'r, 's> RoutedRequest<'r, 's> {
+    #[inline]
+    pub fn new(
+        turn: &'r mut Turn<'s>,
+        session: &'r mut Session,
+        spec: &'static Registered,
+        args: Args<'r>,
+    ) -> Self {
+        RoutedRequest { server: turn.server, turn, session, spec, args }
+    }
+
+    /// Decides where a command runs in a cluster.
+    fn route(&mut self) -> Route {
+        #[cfg(feature = "simulated-cluster")]
+        if let Some(needed) = self.session.waiting_mut().end_delay() {
+            return Route::Here(needed);
+        }
+        if self.server.is_starting()
+            && self.session.sender() == Sender::Client
+            && !self.spec.flags.contains(Flags::LOADING)
+        {
+            return Route::Refused(LOADING);
+        }
+        // Read before the slot map, so that a split in between is detected.
+        let splits = self.splits();
+        let route = match self.slot_of() {
+            Err(error) => Route::Refused(error),
+            Ok(KeyLocation::Decided(route)) => route,
+            Ok(KeyLocation::Nowhere) if self.misses_keys() => wait(&self.server.data, self.session),
+            Ok(KeyLocation::Nowhere) => Route::Here(NeededLeadership::None),
+            Ok(KeyLocation::Shards(parts)) => Route::Scatter(Fanout::Keys(parts)),
+            Ok(KeyLocation::Slot(..)) if self.is_for_later() => Route::Here(NeededLeadership::None),
+            Ok(KeyLocation::Slot(shard, slot)) => match self.admit((shard, slot), splits) {
+                Route::Here(NeededLeadership::None) => {
+                    self.turn.access.source = Source::Follower;
+                    let reads_several = self.spec.keys(&self.args).nth(1).is_some()
+                        || reads_often(self.spec)
+                        || self.session.waiting().needs_records_lock();
+                    match reads_several {
+                        true => self.lock_replica((shard, slot)),
+                        false => Route::Here(NeededLeadership::None),
+                    }
+                }
+                route => route,
+            },
+        };
+        let route = match route {
+            Route::Refused(CommandError::Retry(why))
+                if why.starts_with("CLUSTERDOWN No leader") && self.router().is_some() =>
+            {
+                replicated::without_leader(&self.server.data, self.session)
+            }
+            route => route,
+        };
+        if !matches!(route, Route::Later(_)) {
+            self.session.waiting_mut().end_wait_for_leader();
+        }
+        #[cfg(feature = "simulated-cluster")]
+        let route = self.delay_read(route);
+        route
+    }
+
+    /// The router of a replicated server, for its clients. Requests of nodes are routed as in any cluster.
+    #[inline]
+    fn router(&self) -> Option<Router<'s>> {
+        Router::of(self.server).filter(|_| self.session.sender() == Sender::Client)
+    }
+
+    /// Number of splits of shards, as far as this node knows.
+    fn splits(&self) -> u32 {
+        self.server.cluster.as_deref().map_or(0, |cluster| cluster.shards.slots().splits())
+    }
+
+    /// In a simulation, delays a read after the check of the lease, as a thread may be descheduled.
+    #[cfg(feature = "simulated-cluster")]
+    fn delay_read(&mut self, route: Route) -> Route {
+        let Route::Here(needed @ NeededLeadership::Of(..)) = route else { return route };
+        let Some(host) = aryavarth_replication::simulation::Host::current() else { return route };
+        if self.spec.needs_lock()
+            || self.session.is_in_transaction()
+            || !host.random().is_multiple_of(8)
+        {
+            return route;
+        }
+        self.session.waiting_mut().delay(needed);
+        let longest = if host.random().is_multiple_of(4) { 600 } else { 5 };
+        let span = Duration::from_millis(host.random() % longest);
+        Route::Later(Wait::Until(clock::monotonic() + span))
+    }
+
+    fn slot_of(&mut self) -> Result<KeyLocation, CommandError> {
+        let Some(cluster) = &self.server.cluster else { return Ok(KeyLocation::Nowhere) };
+        if self.spec.keys(&self.args).any(|key| reserved::is_reserved(&self.args[key])) {
+            return Err(RESERVED);
+        }
+        if let Some(router) = self.router() {
+            return Ok(router.locate(self.session, self.spec, self.args));
+        }
+        let map = cluster.shards.slots();
+        if map.most().is_none() {
+            let has_keys =
+                self.spec.special != Special::Exec && self.spec.keys(&self.args).next().is_some();
+            return if has_keys {
+                Err(without_cluster(self.server.cluster.as_deref()))
+            } else {
+                Ok(KeyLocation::Nowhere)
+            };
+        }
+        if self.spec.special == Special::Exec
+            && self.session.transaction().is_none_or(|it| it.has_errors())
+        {
+            // It is refused in any case.
+            return Ok(KeyLocation::Nowhere);
+        }
+        let (queued, watched) = match self.spec.special {
+            Special::Exec => (self.session.queued_keys(), Some(self.session.watched())),
+            _ => (Vec::new(), None),
+        };
+        let keys = self.spec.key_names(&self.args).chain(queued);
+        let watched =
+            || watched.into_iter().flat_map(|keys| keys.iter()).map(|(_, key, _)| Slot::of(key));
+        let mut slots = keys.map(Slot::of);
+        let Some(first) = slots.next().or_else(|| watched().next()) else {
+            return Ok(self
+                .route_to_all_shards()
+                .map_or(KeyLocation::Nowhere, KeyLocation::Decided));
+        };
+        let shard = map.owner_of(first);
+        // Watched keys may have other slots, but writes to them must be in the same log.
+        if watched().any(|slot| map.owner_of(slot) != shard) {
+            return Err(CROSS_SLOT);
+        }
+        let by_shard = self.forwards() || self.session.sender() != Sender::Client;
+        if slots.all(|slot| slot == first || (by_shard && map.owner_of(slot) == shard)) {
+            return Ok(KeyLocation::Slot(shard, first));
+        }
+        let alone = !self.session.is_in_transaction();
+        let parts = (by_shard && alone).then(|| parts(self.spec, self.args, map)).flatten();
+        parts.map(KeyLocation::Shards).ok_or(CROSS_SLOT)
+    }
+
+    /// Whether a command on all keys would miss those of a shard that this node leads but cannot
+    /// answer for now.
+    fn misses_keys(&self) -> bool {
+        let is_of_leaders =
+            self.session.reads() == ReadFrom::Leader || self.spec.flags.contains(Flags::WRITE);
+        let is_about_all = match self.spec.special {
+            Special::Exec => self.session.queued().any(|(it, _)| it.is_about_all_keys),
+            _ => !self.session.is_in_transaction() && self.spec.is_about_all_keys,
+        };
+        is_about_all
+            // The node that asks for a part checks its shards.
+            && self.session.client().flags().part().is_none()
+            && is_of_leaders
+            && (Scope::is_hindered(&self.server.data)
+                || Scope::is_advertised_wrongly(&self.server.data))
+    }
+
+    /// Whether commands of this session are forwarded.
+    pub(super) fn forwards(&self) -> bool {
+        let routing = self.session.client().flags().routing(&self.server.data);
+        (routing == Routing::Forward || self.session.is_console())
+            && self.session.sender() == Sender::Client
+            && self.server.replicated.is_none()
+    }
+
+    /// Whether a command is only queued, as its transaction is forwarded as a whole. This node
+    /// refuses `WATCH` then: the leader does not know of the transaction yet.
+    fn is_for_later(&self) -> bool {
+        self.session.is_in_transaction()
+            && (!self.spec.runs_in_multi || self.spec.special == Special::Watch)
+            && self.forwards()
+    }
+
+    /// Whether this node may answer for the shard.
+    fn admit(&mut self, (shard, slot): (ShardId, Slot), splits: u32) -> Route {
+        let Some(cluster) = &self.server.cluster else {
+            return Route::Here(NeededLeadership::None);
+        };
+        if cluster.shards.slots().owner_of(slot) != shard {
+            return retry_soon(&self.server.data, self.session);
+        }
+        let local = cluster.shards.of(shard);
+        match local.authority() {
+            Authority::Leads(_) if self.misses_keys() => wait(&self.server.data, self.session),
+            Authority::Leads(lease) => {
+                let needed = NeededLeadership::Of(Leading { shard, term: lease.term, splits });
+                // `EXEC` reads only once, so a majority is asked first.
+                let reads =
+                    self.spec.special == Special::Exec || self.spec.flags.contains(Flags::READONLY);
+                if reads
+                    && self.server.config.hot().reads() == Reads::ReadIndex
+                    && !self.session.waiting_mut().take_confirmation(shard)
+                {
+                    return self.ask_majority(shard);
+                }
+                if self.spec.needs_lock() {
+                    let queue_id = QueueId::of(shard);
+                    // Locked first, so that a transfer cannot find the queue quiet before this write.
+                    let state = self.turn.access.queue(queue_id);
+                    if local.is_closed() {
+                        self.turn.access.release_queue();
+                        return wait(&self.server.data, self.session);
+                    }
+                    if state.lead(lease.term) == Readiness::Pending {
+                        self.turn.access.release_queue();
+                        return retry_soon(&self.server.data, self.session);
+                    }
+                }
+                if self.server.replicated.is_none() {
+                    cluster.shards.count_command(slot);
+                }
+                Route::Here(needed)
+            }
+            Authority::Elsewhere(_) | Authority::Unsure
+                if self.may_follow() && !self.awaits_index() =>
+            {
+                self.admit_at_replica((shard, slot))
+            }
+            // The known leader may be gone, without a majority to elect another one.
+            Authority::Elsewhere(_) | Authority::Absent
+                if !cluster.views.newest().may_be_led(shard) =>
+            {
+                wait(&self.server.data, self.session)
+            }
+            Authority::Elsewhere(node) => self.moved((shard, slot), node),
+            Authority::Unsure => wait(&self.server.data, self.session),
+            Authority::Absent => {
+                let view = cluster.views.newest();
+                match view.leaders.get(&shard) {
+                    Some(node) if view.myself != Some(*node) => self.moved((shard, slot), *node),
+                    _ => wait(&self.server.data, self.session),
+                }
+            }
+        }
+    }
+
+    /// Whether the command is a search that the leader should answer, as this follower builds its index.
+    fn awaits_index(&self) -> bool {
+        self.spec.categories.contains(Categories::SEARCH)
+            && self.router().is_some()
+            && self.session.can_be_handed_over()
+            && self.args.get(1).is_some_and(|name| status::is_building(self.server, name))
+    }
+
+    /// Redirects the client to another node, or forwards the command.
+    pub(super) fn moved(&mut self, (shard, slot): (ShardId, Slot), node: NodeId) -> Route {
+        if let Some(router) = self.router() {
+            return router.pass_on(self.session, node);
+        }
+        let Some(cluster) = &self.server.cluster else {
+            return wait(&self.server.data, self.session);
+        };
+        let view = cluster.views.newest();
+        let Some(address) = view.client_address(node) else {
+            return wait(&self.server.data, self.session);
+        };
+        let (host, port) = (address.host(), address.port());
+        // Messages go to the connection that subscribes.
+        if !self.forwards() || self.spec.subscribes {
+            let moved = format!("MOVED {slot} {host}:{port}");
+            return Route::Refused(CommandError::Retry(moved.into()));
+        }
+        if self.spec.special == Special::Exec
+            && self.session.queued().any(|(it, _)| it.changes_session())
+        {
+            return Route::Refused(CommandError::text(
+                "ERR a transaction with AUTH, HELLO, CLIENT, HIMPORT, READONLY, READWRITE or SELECT is not passed on: \
+                 connect to the node that leads the keys' shard",
+            ));
+        }
+        Route::Forward(shard)
+    }
+
+    /// Asks a majority whether this node leads. The command is retried afterwards.
+    pub(super) fn ask_majority(&mut self, shard: ShardId) -> Route {
+        let Some(cluster) = &self.server.cluster else {
+            return wait(&self.server.data, self.session);
+        };
+        let Some(group) = cluster.shards.of(shard).group() else {
+            return wait(&self.server.data, self.session);
+        };
+        let confirmation = self.session.waiting_mut().request_confirmation(shard);
+        let work = async move {
+            if group.read_barrier(ReadPolicy::ReadIndex).await.is_ok() {
+                confirmation.give();
+            }
+        };
+        self.server.jobs.retry_after_task(&cluster.runtime, self.turn.worker(), self.session, work);
+        Route::Later(Wait::Job)
+    }
+}
+
+/// Whether the command may read a key several times, as a script does.
+fn reads_often(spec: &Registered) -> bool {
+    spec.categories.contains(Categories::SCRIPTING)
+}
+
+/// Retries the command when a route changes, or refuses it if it has no [time left](time_left).
+#[cold]
+pub(super) fn wait(data: &Data, session: &mut Session) -> Route {
+    match time_left(data, session) {
+        Some(left) => await_change(data, session, left),
+        None => Route::Refused(LEADERLESS),
+    }
+}
+
+/// As [`wait`], but retries after [`RETRY_DELAY`].
+pub(super) fn retry_soon(data: &Data, session: &mut Session) -> Route {
+    match time_left(data, session) {
+        Some(_) => Route::Later(Wait::Until(clock::monotonic() + RETRY_DELAY)),
+        None => Route::Refused(LEADERLESS),
+    }
+}
+
+/// The rest of [`LEADER_TIMEOUT`]. A command has none if its transaction has failed already: otherwise
+/// each command of a pipeline would wait that long.
+fn time_left(data: &Data, session: &mut Session) -> Option<Duration> {
+    if session.transaction().is_some_and(|transaction| transaction.has_errors()) {
+        return None;
+    }
+    let waited = session.waiting_mut().wait_for_leader(clock::monotonic());
+    data.timing().of(LEADER_TIMEOUT).checked_sub(waited).filter(|left| !left.is_zero())
+}
+
+/// Waits for a change since the previous wait of the session, which was before this routing. That may
+/// cost one more attempt, but requests that never wait need not read the count.
+pub(super) fn await_change(data: &Data, session: &mut Session, left: Duration) -> Route {
+    let count = data.cluster().map_or(0, |cluster| cluster.shards.route_changes().count());
+    let changes = session.waiting_mut().replace_route_changes(count);
+    let until = clock::monotonic() + left.min(LONGEST_SLEEP);
+    Route::Later(Wait::Obstacle(Obstacle::NoRoute { changes, until }))
+}
+
+const CROSS_SLOT: CommandError =
+    CommandError::text("CROSSSLOT Keys in request don't hash to the same slot");

@@ -1,0 +1,329 @@
+//! Runs waiting commands again after one of their keys was written.
+//!
+//! ```text
+//!  XADD s ─▶ line of `s`: 3,000 commands ─ 1 ms ─▶ other requests of the worker ─▶ the rest of the line
+//!                                                  └ those that use `s` wait
+//! ```
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use aryavarth::{Effect, KeyspaceNumber, UnixMillis};
+use aryavarth_acl::LogContext;
+use aryavarth_base::clock;
+use aryavarth_connections::net::{JobDone, Message, has_peer_left};
+use aryavarth_connections::session::Session;
+use aryavarth_connections::session::key_wait::WaitingSession;
+use aryavarth_connections::session::waiting::NeededLeadership;
+use aryavarth_keyspace::error::{CommandError, LONG_REPLY_OF_WRITE};
+use aryavarth_keyspace::handles::access::Source;
+use aryavarth_keyspace::handles::awaited_keys::AwaitedKeys;
+use aryavarth_keyspace::handles::context::{Mode, Visibility};
+use aryavarth_resp::{Args, OwnedRequest, Reply};
+use aryavarth_types::types::ValueType;
+use aryavarth_write_path::{QueueId, State, Waiter, WrittenKey, planted};
+
+use crate::command::{Registered, registry};
+use crate::run::{After, ServerContext, Turn, denial};
+
+/// Longest time for which a thread serves waiting commands before it continues with others.
+const SERVING_TIME: Duration = Duration::from_millis(1);
+/// Number of short commands and keys that are served together, however slow the thread is. Reads do not
+/// wait for an interrupted line, so only this lets them see a short line served at once, as in Redis.
+const SERVED_TOGETHER: usize = 16;
+/// Bytes of a reply that count as one more command.
+const SHORT_REPLY: usize = 1024;
+
+/// The work of one step of serving.
+struct Step {
+    /// A moment of the monotonic clock.
+    until: Duration,
+    /// Number of short commands and keys so far.
+    work: usize,
+}
+
+impl Step {
+    fn is_over(&self, now: Duration) -> bool {
+        self.work >= SERVED_TOGETHER && now >= self.until
+    }
+}
+
+/// What running a waiting command again has led to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Served {
+    /// The command has ended.
+    Yes,
+    /// It found nothing, and waits on.
+    No,
+}
+
+/// The value of an awaited key.
+#[derive(Clone, Copy, Debug, Default)]
+struct AwaitedValue {
+    found: Option<ValueType>,
+    expires_at: Option<UnixMillis>,
+}
+
+impl Turn<'_> {
+    /// Makes a command wait for its keys. Their queue has been locked since the command began.
+    /// Returns when the wait ends at the latest.
+    pub(crate) fn begin_key_wait(
+        &mut self,
+        session: &mut Session,
+        args: Args<'_>,
+        (queue_id, needed): (QueueId, NeededLeadership),
+        awaited: AwaitedKeys,
+    ) -> Option<Duration> {
+        let AwaitedKeys { keys, until, runs_again, request, awaited } = awaited;
+        let keyspace = self.access.keyspace.number();
+        let waiters = self.access.queue(queue_id).waiters();
+        let waiter = Arc::new(Waiter {
+            arrival: waiters.arrive(),
+            session: Box::new(WaitingSession::new(session)),
+            sent: request.is_some().then(|| OwnedRequest::copy(args)),
+            request: request.unwrap_or_else(|| OwnedRequest::copy(args)),
+            keys,
+            awaited,
+            until,
+            runs_again,
+        });
+        waiters.add(keyspace, &waiter);
+        if waiter.awaited.is_of_group() {
+            for key in &waiter.keys {
+                self.note_deadline(queue_id, keyspace, key);
+            }
+        }
+        session.begin_key_wait(queue_id, waiter, needed);
+        until
+    }
+
+    /// Serves the commands that wait for keys of the locked queue, if some were written. Called
+    /// after each command; and before each one, as other threads may have written.
+    #[inline]
+    pub(crate) fn serve_waiters(&mut self) {
+        if let Some(state) = self.access.locked_queue()
+            && state.waiters().has_written()
+        {
+            let queue_id = state.queue_id();
+            self.serve_written(queue_id);
+        }
+    }
+
+    /// Whether a command has to run after waiting ones that use its keys: they are being served.
+    #[cold]
+    pub(crate) fn follows_waiters(
+        &mut self,
+        session: &Session,
+        spec: &'static Registered,
+        args: Args<'_>,
+    ) -> bool {
+        let keyspace = self.server.data.databases().keyspace(session.database()).number();
+        let Some(state) = self.access.locked_queue() else { return false };
+        let waiters = state.waiters();
+        if spec.key_specs.is_empty() {
+            // Such as `EXEC`.
+            return waiters.precede(keyspace, None);
+        }
+        spec.keys(&args).any(|key| waiters.precede(keyspace, Some(&args[key])))
+    }
+
+    #[cold]
+    fn serve_written(&mut self, queue_id: QueueId) {
+        // The release of the lock notifies a worker.
+        if self.access.queue(queue_id).locks().cover_all() {
+            return;
+        }
+        // A handover would leave the outcome of a pop unknown. If it fails, the next tick serves.
+        if self
+            .server
+            .cluster
+            .as_deref()
+            .is_some_and(|it| it.shards.of(queue_id.shard()).is_closed())
+        {
+            return;
+        }
+        // The current command may read a follower of another shard. The waiting ones write here, so
+        // they must see uncommitted effects.
+        let source = std::mem::replace(&mut self.access.source, Source::Single);
+        let records_lock = self.access.records_lock.take();
+        let interrupted = self.begin_part();
+        let begun = self.began;
+        let mut step = Step { until: begun + SERVING_TIME, work: 0 };
+        while let Some(mut written) = self.access.queue(queue_id).waiters().take_written() {
+            let is_finished = self.serve_line(queue_id, &mut written, &mut step);
+            if !is_finished || step.is_over(clock::monotonic()) {
+                let waiters = self.access.queue(queue_id).waiters();
+                waiters.interrupt((!is_finished).then_some(written));
+                if waiters.are_interrupted() {
+                    self.worker().send(Message::ServeWaiters(queue_id));
+                }
+                break;
+            }
+        }
+        // The time belongs to the commands that were served.
+        self.began = interrupted + clock::monotonic().saturating_sub(begun);
+        (self.access.source, self.access.records_lock) = (source, records_lock);
+    }
+
+    /// Serves the clients that wait for a key, in order of arrival, until its value is used up.
+    /// Returns false if the line is unfinished at the end of `step`.
+    fn serve_line(&mut self, queue_id: QueueId, written: &mut WrittenKey, step: &mut Step) -> bool {
+        let Some(database) = self.server.data.databases().of_keyspace(written.keyspace) else {
+            return true;
+        };
+        loop {
+            step.work += 1;
+            self.access.select(database);
+            let found = self.note_deadline(queue_id, written.keyspace, &written.key);
+            let Some(waiter) = self.access.queue(queue_id).waiters().next(written, found) else {
+                return true;
+            };
+            // The worker of a client that has left removes it from the line soon. It may not know yet
+            // that the connection is closed. The client would lose what its command takes.
+            let client = WaitingSession::of(&waiter).client();
+            let may_answer = client.is_blocked()
+                && !client.flags().killed.load(Ordering::Relaxed)
+                && !has_peer_left(client.fd());
+            if may_answer && is_locked_out(self.access.queue(queue_id), &waiter) {
+                self.access.queue(queue_id).waiters().postpone(written);
+            } else if may_answer
+                && self.serve(queue_id, &waiter, step) == Served::No
+                && waiter.awaited.is_of_group()
+            {
+                written.skip_alike();
+            }
+            if step.is_over(clock::monotonic()) {
+                return false;
+            }
+        }
+    }
+
+    /// Returns the type of the value of a key. Notes when the value expires, which ends the wait of
+    /// consumers.
+    fn note_deadline(
+        &mut self,
+        queue_id: QueueId,
+        keyspace: KeyspaceNumber,
+        key: &[u8],
+    ) -> Option<ValueType> {
+        let AwaitedValue { found, expires_at } = self.awaited_value(queue_id, keyspace, key);
+        self.access.queue(queue_id).waiters().set_deadline(keyspace, key, expires_at);
+        found
+    }
+
+    /// The value of a key, which may be uncommitted.
+    fn awaited_value(
+        &mut self,
+        queue_id: QueueId,
+        keyspace: KeyspaceNumber,
+        key: &[u8],
+    ) -> AwaitedValue {
+        let now = self.access.reader.now();
+        let uncommitted = self.access.queue(queue_id).find(keyspace, key);
+        let (found, expires_at) = match uncommitted.map(|uncommitted| uncommitted.effect) {
+            Some(Effect::Set { value, tag, expires_at })
+                if expires_at.is_none_or(|at| at > now) =>
+            {
+                (ValueType::of(tag, value), expires_at)
+            }
+            Some(_) => return AwaitedValue::default(),
+            None => match self
+                .access
+                .reader
+                .read(key, |entry| (ValueType::of(entry.tag, entry.value), entry.expires_at))
+            {
+                Ok(Some(found)) => found,
+                // A record that cannot be read serves no client.
+                Ok(None) | Err(_) => return AwaitedValue::default(),
+            },
+        };
+        AwaitedValue { found, expires_at }
+    }
+
+    /// Runs a waiting command again. Its client gets the reply, unless the command has to wait on.
+    fn serve(&mut self, queue_id: QueueId, waiter: &Waiter, step: &mut Step) -> Served {
+        self.access.propose_if_large();
+        let args = waiter.request.args();
+        let Some(spec) = registry::resolve(&args) else { return Served::No };
+        let savepoint = self.access.queue(queue_id).savepoint();
+        let mut session = WaitingSession::of(waiter).stand_in();
+        let acl = &self.server.acl;
+        let denial = denial::check(acl, &mut session, spec, args).err();
+        let refusal =
+            denial.map(|it| denial::record(acl, &session, (spec, args), it, LogContext::TopLevel));
+        let mut bytes = Vec::new();
+        // In a transaction, no command waits for anything.
+        let how = (Mode::Transaction, Visibility::Uncommitted);
+        let mut cx = ServerContext::new(&mut *self, &mut session, spec.entry(), queue_id, how);
+        let server = cx.server();
+        let mut reply = server.data.reply(&mut bytes, cx.session.protocol(), cx.session.sender());
+        let mut result = match refusal {
+            Some(error) => Err(error),
+            None => cx.call(args, &mut reply),
+        };
+        let mut depends = cx.call.depends;
+        let after = cx.after;
+        server.data.memory().hand_over(&reply);
+        if reply.is_cut() {
+            result = Err(LONG_REPLY_OF_WRITE);
+        }
+        step.work += bytes.len() / SHORT_REPLY;
+        if result.as_ref().is_err_and(CommandError::undoes_unit) {
+            self.access.queue(queue_id).roll_back(savepoint);
+            // The open batch may be empty now, and then it never completes.
+            depends = None;
+        }
+        if result.is_ok() && matches!(after, After::Keys(_)) {
+            return Served::No;
+        }
+        if has_peer_left(session.client().fd()) || !session.client().unblock() {
+            // The client has left, or the wait has ended: it would not get what was popped.
+            self.access.queue(queue_id).roll_back(savepoint);
+            return Served::Yes;
+        }
+        if planted::blocked_pop_is_not_written() {
+            self.access.queue(queue_id).roll_back(savepoint);
+        }
+        let may_retry = result.as_ref().is_err_and(CommandError::may_retry);
+        if let Err(error) = result {
+            let text = error.to_string();
+            self.stats.error(&text);
+            bytes = Vec::new();
+            Reply::new(&mut bytes, session.protocol()).error(&text);
+        }
+        self.access.queue(queue_id).waiters().remove(waiter);
+        let sent = waiter.sent.as_ref().map_or(args, OwnedRequest::args);
+        self.note_served(&session, registry::resolve(&sent).unwrap_or(spec), sent);
+        if let Some(batch) = depends {
+            self.touched.add(batch.queue_id);
+        }
+        let client = session.client();
+        if let Some(worker) = self.server.workers.all().get(client.worker()) {
+            let (client, reply, unfinished) = (client.id(), bytes, None);
+            let done = JobDone { client, reply, depends, unfinished, may_retry };
+            worker.send(Message::Done(done));
+        }
+        Served::Yes
+    }
+}
+
+/// Whether a waiting command may write a locked key, such as the destination of `BLMOVE`.
+fn is_locked_out(state: &mut State, waiter: &Waiter) -> bool {
+    let (args, locks) = (waiter.request.args(), state.locks());
+    locks.are_held()
+        && registry::resolve(&args).is_some_and(|it| locks.delay(it.keys_to_write(args)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_of_the_thread_interrupts_no_short_line() {
+        let (until, much_later) = (SERVING_TIME, Duration::from_secs(60));
+        assert!(!Step { until, work: SERVED_TOGETHER - 1 }.is_over(much_later));
+        assert!(Step { until, work: SERVED_TOGETHER }.is_over(much_later));
+        assert!(!Step { until, work: SERVED_TOGETHER }.is_over(Duration::ZERO));
+    }
+}

@@ -1,0 +1,89 @@
+//! Errors of starting and running a server. Each variant names the operator's next move. Errors of
+//! commands are in the crate `data`.
+
+use std::io;
+use std::path::PathBuf;
+
+use aryavarth_acl::FileError;
+use aryavarth_connections::net::listener::ListenError;
+use aryavarth_connections::tls::TlsProblem;
+use aryavarth_keyspace::databases::OpenError;
+use aryavarth_node::NodeError;
+use aryavarth_settings::{ConfigError, Place};
+
+pub type Result<T> = std::result::Result<T, Error>;
+
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// A setting is invalid: correct it.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The store could not be opened or closed.
+    #[error(transparent)]
+    Store(#[from] aryavarth::Error),
+    /// The data of a Redis in the directory cannot be loaded: the text says what to do.
+    #[error("{0}")]
+    OldData(String),
+    /// Correct the setting `backup-to`.
+    #[error("backup-to: {0}")]
+    Backups(#[from] aryavarth_backup::Error),
+    /// Choose another address, or stop the program that uses it.
+    #[error("cannot listen on {address}: {source}")]
+    Listen { address: String, source: io::Error },
+    /// Set a port or a path.
+    #[error("nothing to listen on: set `port`, `tls-port` or `unixsocket`")]
+    NoListener,
+    /// A certificate or a key is unusable: replace the file.
+    #[error("{path}: {detail}")]
+    Tls { path: PathBuf, detail: String },
+    /// The file of users is invalid: correct it.
+    #[error(transparent)]
+    Users(#[from] FileError),
+    /// A user in the settings is invalid: correct the line.
+    #[error("{place}: user \"{user}\": {detail}")]
+    User { place: Place, user: String, detail: String },
+    /// The node could not start, or had to stop.
+    #[error(transparent)]
+    Cluster(NodeError),
+    /// The operating system refused an operation.
+    #[error("cannot {operation}: {source}")]
+    Io { operation: &'static str, source: io::Error },
+}
+
+impl From<NodeError> for Error {
+    fn from(error: NodeError) -> Error {
+        match error {
+            NodeError::Store(error) => Error::Store(error),
+            error => Error::Cluster(error),
+        }
+    }
+}
+
+impl From<OpenError> for Error {
+    fn from(error: OpenError) -> Error {
+        match error {
+            OpenError::Store(error) => error.into(),
+            OpenError::Cluster(error) => error.into(),
+            OpenError::OldData(advice) => Error::OldData(advice.to_owned()),
+        }
+    }
+}
+
+impl From<ListenError> for Error {
+    fn from(ListenError { address, source }: ListenError) -> Error {
+        Error::Listen { address: address.to_string(), source }
+    }
+}
+
+impl From<TlsProblem> for Error {
+    fn from(problem: TlsProblem) -> Error {
+        Error::Tls { path: problem.path, detail: problem.detail }
+    }
+}
+
+impl Error {
+    pub(crate) fn io(operation: &'static str) -> impl FnOnce(io::Error) -> Error {
+        move |source| Error::Io { operation, source }
+    }
+}

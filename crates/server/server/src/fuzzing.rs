@@ -1,0 +1,196 @@
+//! Entry points for fuzzers. Not a public interface.
+//!
+//! ```text
+//!  bytes ─▶ the decoder, whole and in pieces                               requests
+//!  bytes ─▶ words or raw bytes, cut anywhere ─▶ a connection of a server   conversation
+//! ```
+//!
+//! No input may cause a panic or a hang. The server must answer every request with valid RESP, and
+//! its store must stay readable. `tests/fuzz/README.md` lists the other targets.
+
+mod backup;
+mod data_files;
+mod json;
+mod lua;
+mod parse;
+mod redis_conf;
+mod script;
+mod search;
+mod tunnel;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use aryavarth::Durability;
+use aryavarth::disk::sim::SimDisk;
+use aryavarth_connections::tls::{self, Tls};
+use aryavarth_keyspace::Data;
+use aryavarth_node::Start;
+use aryavarth_resp::{Ahead, Caller, Decoded, Decoder, Limits, ProtocolError};
+use aryavarth_settings::{Bytes, Config, Sources};
+
+pub use self::backup::backup;
+pub use self::data_files::{aof, rdb, replication};
+pub use self::json::json;
+pub use self::lua::lua;
+use self::parse::End;
+pub use self::redis_conf::redis_conf;
+use self::script::{Script, random};
+pub use self::search::search;
+pub use self::tunnel::tunnel;
+use crate::server::{LogState, Server};
+use crate::startup::{assemble, start_committer};
+use crate::worker::{IdleState, ManualWorker};
+
+/// Small, so that inputs reach them.
+const LIMITS: Limits = Limits { arguments: 40, bulk: 300, inline: 200, caller: Caller::Known };
+
+type Words = Vec<Vec<u8>>;
+type Outcome = Result<usize, ProtocolError>;
+
+// --- the decoder ---
+
+/// Decodes bytes as requests, whole and in pieces. Returns the number of requests.
+///
+/// # Panics
+/// If the results differ.
+pub fn requests(bytes: &[u8]) -> usize {
+    let (found, outcome) = whole(bytes, &LIMITS);
+    let mut random = random(bytes);
+    for most in [1, 16] {
+        let pieces = in_pieces(bytes, || 1 + random.usize(..20), most);
+        assert_eq!((&found, &outcome), (&pieces.0, &pieces.1), "{most} at once");
+    }
+    let one_by_one = in_pieces(bytes, || 1, 16);
+    assert_eq!((&found, &outcome), (&one_by_one.0, &one_by_one.1), "byte by byte");
+    found.len()
+}
+
+fn whole(bytes: &[u8], limits: &Limits) -> (Vec<Words>, Outcome) {
+    let (mut decoder, mut found, mut used) = (Decoder::default(), Vec::new(), 0);
+    loop {
+        match decoder.decode(&bytes[used..], limits) {
+            Ok(Decoded::Request(length)) => {
+                let args = decoder.args(&bytes[used..used + length]);
+                found.push(args.iter().map(<[u8]>::to_vec).collect());
+                used += length;
+            }
+            Ok(Decoded::Incomplete) => return (found, Ok(used)),
+            Err(error) => return (found, Err(error)),
+        }
+    }
+}
+
+/// The same for ever longer prefixes, with some requests decoded ahead.
+fn in_pieces(bytes: &[u8], mut piece: impl FnMut() -> usize, most: usize) -> (Vec<Words>, Outcome) {
+    let (mut decoder, mut ahead) = (Decoder::default(), Ahead::default());
+    let (mut found, mut used, mut shown) = (Vec::new(), 0, 0);
+    while shown < bytes.len() {
+        shown = (shown + piece()).min(bytes.len());
+        loop {
+            let rest = &bytes[used..shown];
+            let filled = ahead.fill(&mut decoder, rest, &LIMITS, most);
+            let count = ahead.len();
+            for number in 0..count {
+                found.push(ahead.args(number, rest).iter().map(<[u8]>::to_vec).collect());
+                used += ahead.length(number);
+            }
+            match filled {
+                Err(error) => return (found, Err(error)),
+                Ok(()) if count < most => break,
+                Ok(()) => {}
+            }
+        }
+    }
+    (found, Ok(used))
+}
+
+// --- the connection ---
+
+/// Sends commands made from the bytes, or the bytes themselves, to a server.
+///
+/// # Panics
+/// If the server hangs, replies with anything but RESP, or does not answer every request.
+pub fn conversation(bytes: &[u8]) {
+    let script = Script::of(bytes);
+    let server = server();
+    let mut connection = ManualWorker::new(&server).expect("the system has sockets");
+    let committer = start_committer(&server).expect("the system has threads");
+    let mut idle_state = IdleState::Listening;
+    for chunk in script.chunks() {
+        idle_state = connection.send(chunk);
+        if idle_state != IdleState::Listening {
+            break;
+        }
+    }
+    let (output, end) = connection.finish();
+    let is_whole = idle_state == IdleState::Listening && end == IdleState::Closed;
+    check_output(&script, &output, is_whole);
+    // Ends the thread that a `WAIT` has started.
+    server.data.begin_closing();
+    stop(&server.data, &server.log, committer);
+}
+
+/// Closes the store of a server, and checks that it is readable.
+fn stop(data: &Data, log: &LogState, committer: JoinHandle<()>) {
+    data.propose_all();
+    log.sync_queue.stop();
+    committer.join().expect("the committer does not panic");
+    // Scanning a nearly empty index takes most of the time, so once is enough.
+    let readable = data.store_for_tests().iter().filter(Result::is_ok).count();
+    assert_eq!(readable as u64, data.store_for_tests().len(), "entries that can be read");
+    data.close().expect("nothing fails on a machine without faults");
+}
+
+/// Sends bytes to the Sentinel port. Returns the number of replies.
+///
+/// # Panics
+/// If it replies with anything but RESP.
+pub fn sentinel(bytes: &[u8]) -> usize {
+    let replies = |password| {
+        let output = crate::sentinel::fuzzing::converse(bytes, password);
+        let (replies, end) = parse::replies(&output);
+        assert_eq!(end, End::Whole, "{}", output.escape_ascii());
+        replies
+    };
+    replies(None) + replies(Some("secret"))
+}
+
+/// A server without threads, on a simulated disk.
+fn server() -> Arc<Server> {
+    let mut config = Config::default();
+    config.dir = PathBuf::from("/store");
+    config.durability = Durability::Os;
+    config.segment_size = Bytes(1 << 20);
+    config.max_value_length = Bytes(4 << 10);
+    config.io_threads = 1;
+    let tls = Tls::new(tls::load(&config).expect("there is none to load"));
+    let disk = Arc::new(SimDisk::new());
+    assemble(disk, config, &Sources::default(), tls, &Start::Resume)
+        .expect("an empty store opens")
+        .0
+}
+
+/// Checks that the output consists of replies and, if the server has read the whole script, that
+/// there is one for each request.
+fn check_output(script: &Script, output: &[u8], is_whole: bool) {
+    let shown = || (script.bytes.escape_ascii().to_string(), output.escape_ascii().to_string());
+    let (replies, end) = parse::replies(output);
+    assert!(end != End::Malformed, "no RESP: {:?}", shown());
+    if !is_whole || script.is_uncounted() {
+        return;
+    }
+    assert!(end == End::Whole, "the last reply is cut: {:?}", shown());
+    let config = Config::default();
+    let limits = Limits {
+        arguments: config.max_arguments as usize,
+        bulk: config.proto_max_bulk_len.0 as usize,
+        inline: config.max_inline_length.0 as usize,
+        caller: Caller::Known,
+    };
+    let (found, outcome) = whole(&script.bytes, &limits);
+    let expected = found.iter().filter(|words| !words.is_empty()).count();
+    let expected = expected + usize::from(outcome.is_err());
+    assert_eq!(replies, expected, "replies to requests: {:?}", shown());
+}

@@ -1,0 +1,163 @@
+//! The data of a Redis: RDB files, append-only files, and the replication stream.
+//!
+//! A value that was accepted can still break a later command. So a server stores the values of
+//! files, and runs commands of their types on them.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::mem::ManuallyDrop;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use aryavarth_acl::spec::flags::Flags;
+use aryavarth_resp::{Command, cmd};
+use aryavarth_types::append_only::{Commands, files_of_manifest};
+use aryavarth_types::rdb::{Entry, Item, RdbReader, Value};
+use aryavarth_types::types::ValueType;
+
+use super::parse::{self, End};
+use crate::psync::replica::fuzzing::{discover, follow};
+use crate::rdb_files::commands_for;
+use crate::server::Server;
+use crate::startup::start_committer;
+use crate::worker::{IdleState, ManualWorker};
+
+/// Maximum length of a value, in bytes.
+const LONGEST: usize = 1 << 16;
+/// Number of inputs that share a server. Its start takes longer than most of them.
+const INPUTS_PER_SERVER: usize = 500;
+
+/// Loads an RDB file, and returns the number of values. A wrong checksum does not stop the fuzzer,
+/// as it is checked last.
+pub fn rdb(bytes: &[u8]) -> usize {
+    let Ok(mut snapshot) = RdbReader::open_base(bytes, LONGEST) else { return 0 };
+    let (mut packed, mut values) = (Vec::new(), 0);
+    while let Ok(Some(item)) = snapshot.read() {
+        let Item::Entry(entry) = item else { continue };
+        let Value::Object(object) = &entry.value else { continue };
+        let uses = uses_of(object.value_type());
+        let restore = commands_for(Item::Entry(Box::new(Entry { key: b"k".to_vec(), ..*entry })));
+        restore.expect("it has a value")[0].pack_into(&mut packed);
+        for line in uses.split(", ").chain(["PTTL k", "DUMP k", "DEL k"]) {
+            line.split(' ').collect::<Command>().pack_into(&mut packed);
+        }
+        values += 1;
+    }
+    Destination::with(|destination| destination.run(&packed));
+    values
+}
+
+fn uses_of(value_type: ValueType) -> &'static str {
+    match value_type {
+        ValueType::String => "PFCOUNT k, PFADD k a, INCR k, APPEND k a",
+        ValueType::List => "LRANGE k 0 -1, LPUSH k a, RPOP k",
+        ValueType::Set => "SMEMBERS k, SADD k 1 a, SREM k 2",
+        ValueType::SortedSet => "ZRANGE k 0 -1 WITHSCORES, GEOPOS k a, ZINCRBY k 1 a, ZPOPMIN k",
+        ValueType::Hash => "HGETALL k, HTTL k FIELDS 1 a, HEXPIRETIME k FIELDS 1 a, HSET k a 1",
+        ValueType::Stream => {
+            "XINFO STREAM k FULL, XINFO CONSUMERS k g, XPENDING k g - + 9, XADD k * a 1, \
+             XREADGROUP GROUP g c STREAMS k 0, XREADGROUP GROUP g c STREAMS k >, XDEL k 1-1, \
+             XAUTOCLAIM k g d 0 0, XREVRANGE k + -, XTRIM k MAXLEN 1, XINFO GROUPS k"
+        }
+        ValueType::Module(_) if value_type.name() == "ReJSON-RL" => {
+            "JSON.RESP k, JSON.GET k $..*, JSON.MERGE k $ {}, JSON.CLEAR k $.*"
+        }
+        ValueType::Module(_) => "MEMORY USAGE k, COPY k c REPLACE, DUMP c",
+    }
+}
+
+/// Reads an append-only file, or a manifest. Returns the number of commands or files.
+pub fn aof(bytes: &[u8]) -> usize {
+    let files = files_of_manifest(&String::from_utf8_lossy(bytes)).unwrap_or_default();
+    assert!(files.iter().all(|name| !name.contains('/')));
+    let (mut commands, mut packed, mut count) = (Commands::new(bytes, 0), Vec::new(), 0);
+    while let Ok(read @ 1..) = commands.read(&mut packed) {
+        count += read;
+    }
+    check_count(&packed, count);
+    Destination::with(|destination| destination.run(&destination.writes_among(&packed)));
+    files.len() + count as usize
+}
+
+/// Reads the answers of a source of `REPLICAOF`. Returns the number of masters or commands.
+pub fn replication(bytes: &[u8]) -> usize {
+    Destination::with(|Destination { server, .. }| {
+        let (packed, count) = follow(&server.data, bytes).unwrap_or_default();
+        check_count(&packed, count);
+        discover(&server.config, bytes) + count as usize
+    })
+}
+
+/// A loader waits for one reply to each command. So the server must find as many requests.
+pub(super) fn check_count(packed: &[u8], count: u64) {
+    let mut found = (0, 0);
+    aryavarth_write_path::Commands::each(packed, |words, packed| {
+        found = (found.0 + u64::from(!words.is_empty()), found.1 + packed.len());
+    });
+    assert_eq!(found, (count, packed.len()), "{}", packed.escape_ascii());
+}
+
+/// A server that is empty between two inputs.
+struct Destination {
+    server: Arc<Server>,
+    connection: ManualWorker,
+    committer: JoinHandle<()>,
+    inputs_left: usize,
+}
+
+impl Destination {
+    fn with<R>(work: impl FnOnce(&mut Destination) -> R) -> R {
+        thread_local! {
+            // Never dropped with its thread: a store needs other thread-local variables for that.
+            static KEPT: ManuallyDrop<Cell<Option<Destination>>> = ManuallyDrop::default();
+        }
+        let mut destination = KEPT.with(|kept| kept.take()).unwrap_or_else(Destination::start);
+        let result = work(&mut destination);
+        match destination.inputs_left {
+            0 => destination.stop(),
+            _ => KEPT.with(|kept| kept.set(Some(destination))),
+        }
+        result
+    }
+
+    fn start() -> Destination {
+        let server = super::server();
+        let connection = ManualWorker::new(&server).expect("the system has sockets");
+        let committer = start_committer(&server).expect("the system has threads");
+        Destination { server, connection, committer, inputs_left: INPUTS_PER_SERVER }
+    }
+
+    fn stop(self) {
+        self.connection.finish();
+        super::stop(&self.server.data, &self.server.log, self.committer);
+    }
+
+    /// The commands that write keys, and then those that read and remove these keys. Other commands
+    /// could reach the real disk or the network.
+    fn writes_among(&self, packed: &[u8]) -> Vec<u8> {
+        let (mut writes, mut keys) = (Vec::new(), BTreeSet::new());
+        aryavarth_write_path::Commands::each(packed, |words, packed| {
+            let Some(spec) = self.server.acl.commands.of_request(words) else { return };
+            if spec.flags.contains(Flags::WRITE) && spec.accessed_keys(&words).next().is_some() {
+                writes.extend_from_slice(packed);
+                keys.extend(words.iter().skip(1).take(2).map(<[u8]>::to_vec));
+            }
+        });
+        for key in keys {
+            cmd("DUMP").arg(&key).pack_into(&mut writes);
+            cmd("DEL").arg(&key).pack_into(&mut writes);
+        }
+        writes
+    }
+
+    fn run(&mut self, packed: &[u8]) {
+        if packed.is_empty() {
+            return;
+        }
+        let is_listening = self.connection.send(packed) == IdleState::Listening;
+        let output = self.connection.take_output();
+        assert_ne!(parse::replies(&output).1, End::Malformed, "{}", output.escape_ascii());
+        let is_as_new = is_listening && self.server.data.databases().key_count() == 0;
+        self.inputs_left = if is_as_new { self.inputs_left - 1 } else { 0 };
+    }
+}

@@ -1,0 +1,50 @@
+//! A path, a JSON document and a value, each on a line.
+
+use aryavarth_jsonpath::edit::{self, Write};
+use aryavarth_jsonpath::{Budget, Need, Path, Value, parse, to_text};
+use aryavarth_types::json::Json;
+use aryavarth_types::module::DataType;
+
+/// Maximum memory of one operation, in bytes.
+const MEMORY: usize = 16 << 20;
+
+/// Selects, writes and removes at the path. Returns the number of matches.
+pub fn json(bytes: &[u8]) -> usize {
+    let mut lines = bytes.splitn(3, |byte| *byte == b'\n');
+    let [path, document, new] = [(); 3].map(|()| lines.next().unwrap_or_default());
+    let path = within_limit(|budget| Path::parse_within(path, budget));
+    let root = parse(document);
+    assert_eq!(root.is_ok(), Json::decode(document).is_some(), "both parsers agree");
+    let (Ok(path), Ok(root)) = (path, root) else { return 0 };
+    let Ok(matches) = within_limit(|budget| path.select_within(&root, budget)) else { return 0 };
+    let new = parse(new).unwrap_or_default();
+    for how in [Write::Set, Write::OnlyAdd, Write::OnlyReplace, Write::Merge] {
+        let mut root = root.clone();
+        let written = within_limit(|budget| edit::write(&mut root, &path, (how, &new), budget));
+        if let Ok(is_written) = written {
+            assert!(how != Write::OnlyReplace || is_written != matches.is_empty());
+            check(&root);
+        }
+    }
+    let mut rest = root.clone();
+    if let Ok(count) = within_limit(|budget| edit::remove(&mut rest, &path, budget)) {
+        assert!(count <= matches.len() && (count == 0) == (rest == root));
+        check(&rest);
+    }
+    matches.len()
+}
+
+fn within_limit<R>(work: impl FnOnce(&mut Budget<'_>) -> R) -> R {
+    let mut used = 0;
+    work(&mut Budget::new(&mut |need| {
+        used += if let Need::Memory(bytes) = need { bytes } else { 0 };
+        used <= MEMORY
+    }))
+}
+
+/// What a command would store can be read again.
+fn check(root: &Value) {
+    let text = to_text(root);
+    assert_eq!(parse(text.as_bytes()).as_ref(), Ok(root));
+    assert_eq!(Json::decode(text.as_bytes()), Some(Json(text.into_bytes())));
+}

@@ -1,0 +1,60 @@
+//! A schema, a JSON document, and the arguments of a search, each on a line.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use aryavarth_query::{
+    Content, Defaults, Host, Memory, Part, Request, Result, Schema, SearchError, Stored, Wanted,
+};
+use aryavarth_resp::OwnedRequest;
+use aryavarth_search_index::{Index, SavedGraphs};
+
+/// Maximum bytes of one search. Each check of the time counts as a kilobyte.
+const MOST: usize = 16 << 20;
+/// Fuzzers have their own allocator, so each check of the memory counts as at least so many bytes.
+const CALL: usize = 64;
+
+struct OneDocument {
+    content: Content,
+    used: Cell<usize>,
+}
+
+impl Memory for OneDocument {
+    fn reserve(&self, bytes: usize) -> Result<()> {
+        self.used.set(self.used.get() + bytes.max(CALL));
+        if self.used.get() > MOST { Err(SearchError::Timeout) } else { Ok(()) }
+    }
+}
+
+impl Host for OneDocument {
+    fn read(&self, _: &[u8], _: Wanted<'_>) -> Result<Option<Content>> {
+        Ok(Some(self.content.clone()))
+    }
+
+    fn check(&self) -> Result<()> {
+        self.reserve(1 << 10)
+    }
+}
+
+/// Runs the arguments as `FT.SEARCH` and as `FT.AGGREGATE`. Returns the number of results.
+pub fn search(bytes: &[u8]) -> usize {
+    let mut lines = bytes.trim_ascii_end().split(|byte| *byte == b'\n');
+    let [fields, document] = [(); 2].map(|()| lines.next().unwrap_or_default());
+    let words = [&b"ON"[..], b"JSON"].into_iter().chain(fields.split(|byte| *byte == b' '));
+    let Ok(schema) = Schema::parse(OwnedRequest::of(words).args()).map(Arc::new) else { return 0 };
+    let host = OneDocument { content: Content::Json(document.to_vec()), used: Cell::new(0) };
+    let mut index = Index::new(Arc::clone(&schema), &SavedGraphs::new());
+    index
+        .set(
+            b"key",
+            Some(Stored { content: Some(host.content.clone()), order: 0, deadline: None, slot: 0 }),
+            &host,
+        )
+        .expect("the index has no files");
+    index.end_loading();
+    let (words, defaults) = (OwnedRequest::of(lines), Defaults::UNLIMITED);
+    let requests = [Request::search, Request::aggregate]
+        .map(|parse| parse(&schema, words.args(), defaults, &host));
+    let found = requests.iter().flatten().flat_map(|it| index.search(it, Part::Whole, &host));
+    found.map(|found| found.rows.len()).sum()
+}

@@ -1,0 +1,383 @@
+//! Thread pools for long work, while the connection waits. Background work has its own thread.
+//!
+//! Each [class](Class) of jobs has a pool, and users share each [pool] fairly. The job of a closed
+//! connection leaves its queue at once; a running one stops at its next check of the client.
+
+mod fetches;
+mod open;
+mod pool;
+mod queued;
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock, Weak};
+use std::thread::JoinHandle;
+
+use aryavarth_connections::clients::{ClientId, ConnectionEvent};
+use aryavarth_connections::net::{JobDone, Message, WorkerHandle};
+use aryavarth_connections::session::Session;
+use aryavarth_connections::stats::{Outcome, Unfinished};
+use aryavarth_keyspace::error::{CommandError, CommandResult, DISCONNECTED, LONG_REPLY, NO_MEMORY};
+use aryavarth_keyspace::{ClientFlags, Data, Sender};
+use aryavarth_node::tasks;
+use aryavarth_replication::{Activity, Watchdog};
+use aryavarth_resp::{Protocol, Reply};
+
+pub(crate) use self::fetches::Fetches;
+pub use self::open::{Class, Purpose, Writers};
+use self::open::{Entry, OpenJobs};
+use self::pool::{Owner, Pool, PoolKind};
+use self::queued::{QueuedRequest, QueuedRequests};
+use crate::scripting::STACK_SIZE;
+use crate::server::Server;
+
+const fn kind(name: &'static str, shared: usize, most: usize) -> PoolKind {
+    PoolKind { name, shared, most, stack_size: STACK_SIZE }
+}
+
+/// Administration mostly waits: for a disk, for other nodes, or for earlier writes.
+const ADMINISTRATION: PoolKind = kind("aryavarth-op", 16, 32);
+const LONG: PoolKind = kind("aryavarth-job", 3, 16);
+const SCRIPTS: PoolKind = kind("aryavarth-lua", 4, 8);
+/// Searches may wait for an index or for other nodes.
+const SEARCHES: PoolKind = kind("aryavarth-search", 16, 32);
+const BACKGROUND: PoolKind = kind("aryavarth-alone", 1, 1);
+/// Threads that read records from disk, for commands that then run on their worker. A cloud volume
+/// needs so many reads at a time for its full rate.
+const FETCHING: PoolKind = PoolKind { stack_size: 512 << 10, ..kind("aryavarth-get", 32, 32) };
+
+const STOPPING: CommandError =
+    CommandError::retry("TRYAGAIN The server stops; the command has not run");
+
+/// Long work on another thread. If it fails, the error replaces its reply.
+pub type Job = Box<dyn FnOnce(&Arc<Server>, &mut Reply<'_>) -> CommandResult + Send>;
+
+/// Work for another thread.
+pub type Work = Box<dyn FnOnce(&Arc<Server>) + Send>;
+
+/// The client that gets the reply of a job.
+pub(crate) struct Recipient {
+    worker: usize,
+    pub client: ClientId,
+    protocol: Protocol,
+    sender: Sender,
+    /// Whether the client gets a reply.
+    is_awaited: bool,
+}
+
+/// A job that finishes the command of a client.
+struct ClientJob {
+    recipient: Recipient,
+    job: Job,
+    unfinished: Unfinished,
+    /// The flags of the client, if the job ends with its connection.
+    cancelled_by: Option<Arc<ClientFlags>>,
+    entry: Entry,
+    request: Option<QueuedRequest>,
+}
+
+impl ClientJob {
+    /// Runs the job if it is `admitted`, and sends the client its reply or the error.
+    fn finish(self, server: &Arc<Server>, admitted: CommandResult) {
+        let ClientJob { recipient, job, unfinished, entry, request, .. } = self;
+        let request = request.map(QueuedRequest::start);
+        let run = move |server: &Arc<Server>, reply: &mut Reply<'_>| {
+            // Both end before the reply, after which the client may start its next job.
+            let _entry = entry;
+            let _request = request;
+            admitted.and_then(|()| job(server, reply))
+        };
+        recipient.answer(server, run, Some(unfinished));
+    }
+}
+
+/// The job of a client that is not in a queue yet.
+#[must_use = "the client waits until the job is submitted"]
+pub(crate) struct PreparedJob {
+    job: Box<ClientJob>,
+    owner: Owner,
+    class: Class,
+    admitted: CommandResult,
+}
+
+enum Task {
+    Work(Work),
+    OfClient(Box<ClientJob>),
+}
+
+impl Task {
+    fn run(self, server: &Arc<Server>) {
+        match self {
+            Task::Work(work) => work(server),
+            Task::OfClient(job) => {
+                let flags = job.cancelled_by.as_ref();
+                let is_gone = flags.is_some_and(|flags| flags.killed.load(Ordering::Relaxed));
+                job.finish(server, if is_gone { Err(DISCONNECTED) } else { Ok(()) });
+            }
+        }
+    }
+}
+
+pub struct Jobs {
+    administration: Pool<Task>,
+    long: Pool<Task>,
+    scripts: Pool<Task>,
+    searches: Pool<Task>,
+    fetches: Pool<Task>,
+    background: Pool<Task>,
+    /// For the threads, which must not keep the server alive.
+    server: OnceLock<Weak<Server>>,
+    open: OpenJobs,
+    queued: QueuedRequests,
+}
+
+impl Default for Jobs {
+    fn default() -> Jobs {
+        Jobs {
+            administration: Pool::new(&ADMINISTRATION),
+            long: Pool::new(&LONG),
+            scripts: Pool::new(&SCRIPTS),
+            searches: Pool::new(&SEARCHES),
+            fetches: Pool::new(&FETCHING),
+            background: Pool::new(&BACKGROUND),
+            server: OnceLock::new(),
+            open: OpenJobs::default(),
+            queued: QueuedRequests::default(),
+        }
+    }
+}
+
+impl Jobs {
+    /// Starts the threads for long and for background work. The others start when they are needed.
+    pub fn start(&self, server: &Arc<Server>) -> std::io::Result<()> {
+        self.server.get_or_init(|| Arc::downgrade(server));
+        self.long.start_shared(|| self.runner())?;
+        self.background.start_shared(|| self.runner())?;
+        self.pools().into_iter().for_each(Pool::allow_threads);
+        Ok(())
+    }
+
+    /// Lets `watchdog` watch that the pools start their work. How long the work runs does not matter.
+    pub(crate) fn register_with(&self, watchdog: &Watchdog) {
+        for pool in self.pools() {
+            watchdog.watch(Activity::Jobs, pool.sampler());
+        }
+    }
+
+    fn pools(&self) -> [&Pool<Task>; 6] {
+        let Jobs { administration, long, scripts, searches, fetches, background, .. } = self;
+        [administration, long, scripts, searches, fetches, background]
+    }
+
+    /// The function of a thread.
+    fn runner(&self) -> impl Fn(Task) + use<> {
+        let server = self.server.get().cloned().unwrap_or_default();
+        move |task| {
+            if let Some(server) = server.upgrade() {
+                task.run(&server);
+            }
+        }
+    }
+
+    /// Sends a task to a pool. Workers serve clients before [`start`](Jobs::start): the pool for long
+    /// work gets such tasks, and also does if no thread can start.
+    fn send(&self, pool: &Pool<Task>, owner: Owner, task: Task) {
+        let pool = if pool.ensure_thread(|| self.runner()) { pool } else { &self.long };
+        pool.send(owner, task, || self.runner());
+    }
+
+    /// The jobs that may write and have not ended.
+    pub fn writers(&self) -> Writers {
+        self.open.writers()
+    }
+
+    /// What the queued or running job of a client does.
+    pub fn purpose_of(&self, client: ClientId) -> Option<Purpose> {
+        self.open.of(client)
+    }
+
+    /// Prepares a job that finishes a command. Its reply or its error goes to the session's client.
+    /// `bytes` is the length of its request.
+    pub(crate) fn prepare(
+        &self,
+        data: &Data,
+        (worker, session): (usize, &Session),
+        purpose: Purpose,
+        (job, bytes): (Job, usize),
+        unfinished: Unfinished,
+    ) -> PreparedJob {
+        let owner = match session.sender() {
+            Sender::Server => Owner::Server,
+            Sender::Node => Owner::Nodes,
+            Sender::Client | Sender::ForwardingNode => Owner::User(session.user().name().into()),
+        };
+        let may_cancel = purpose.class != Class::Administration && !session.sender().is_trusted();
+        let is_refused = may_cancel && !self.queued.admit(data, bytes);
+        let job = ClientJob {
+            recipient: Recipient::new(worker, session),
+            job,
+            unfinished,
+            cancelled_by: may_cancel.then(|| Arc::clone(session.client().flags())),
+            entry: self.open.add(session.client().id(), purpose),
+            request: self.queued.add(data, bytes),
+        };
+        let admitted = if is_refused { Err(NO_MEMORY) } else { Ok(()) };
+        PreparedJob { job: Box::new(job), owner, class: purpose.class, admitted }
+    }
+
+    /// Queues a job for the threads of its class.
+    pub(crate) fn submit(&self, PreparedJob { job, owner, class, admitted }: PreparedJob) {
+        let pool = match class {
+            Class::Administration => &self.administration,
+            Class::Long => &self.long,
+            Class::Script => &self.scripts,
+            Class::Search => &self.searches,
+        };
+        match admitted {
+            Ok(()) => self.send(pool, owner, Task::OfClient(job)),
+            Err(error) => self.refuse(job, error),
+        }
+    }
+
+    /// Runs long work of the server itself, without a wait for the jobs of users.
+    pub fn run_for_server(&self, work: Work) {
+        self.send(&self.administration, Owner::Server, Task::Work(work));
+    }
+
+    /// Removes the job of a closed connection from its queue.
+    pub fn cancel(&self, client: ClientId) {
+        if self.open.of(client).is_some() {
+            self.refuse_waiting(|job| job.recipient.client == client, &DISCONNECTED);
+        }
+    }
+
+    /// Refuses the jobs that wait for a thread, so that they do not delay a shutdown.
+    pub fn refuse_all_waiting(&self) {
+        self.refuse_waiting(|_| true, &STOPPING);
+    }
+
+    fn refuse_waiting(&self, is_refused: impl Fn(&ClientJob) -> bool, error: &CommandError) {
+        let is_removed = |task: &Task| matches!(task, Task::OfClient(job) if job.cancelled_by.is_some() && is_refused(job));
+        for pool in [&self.long, &self.scripts, &self.searches] {
+            for task in pool.remove_waiting(is_removed) {
+                let Task::OfClient(job) = task else { continue };
+                self.refuse(job, error.clone());
+            }
+        }
+    }
+
+    fn refuse(&self, job: Box<ClientJob>, error: CommandError) {
+        // The job may have much memory to free.
+        self.run_in_background(Box::new(move |server| job.finish(server, Err(error))));
+    }
+
+    /// Whether a search waits for a thread.
+    pub fn has_waiting_searches(&self) -> bool {
+        self.searches.has_waiting()
+    }
+
+    /// Runs work that reads records from the disk.
+    fn fetch(&self, work: Work) {
+        self.send(&self.fetches, Owner::Server, Task::Work(work));
+    }
+
+    /// Blocks a connection until `work` is done, without occupying a thread. Then its command is
+    /// retried.
+    pub fn retry_after_task(
+        &self,
+        runtime: &tokio::runtime::Handle,
+        worker: &Arc<WorkerHandle>,
+        session: &Session,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) {
+        self.reply_from_task(runtime, worker, session, async move {
+            work.await;
+            Vec::new()
+        });
+    }
+
+    /// Blocks a connection until its reply is ready, without occupying a thread.
+    pub fn reply_from_task(
+        &self,
+        runtime: &tokio::runtime::Handle,
+        worker: &Arc<WorkerHandle>,
+        session: &Session,
+        reply: impl Future<Output = Vec<u8>> + Send + 'static,
+    ) {
+        let (client, worker) = (session.client().id(), Arc::clone(worker));
+        tasks::begin(runtime, async move {
+            let reply = reply.await;
+            let done = JobDone { client, reply, depends: None, unfinished: None, may_retry: false };
+            worker.send(Message::Done(done));
+        });
+    }
+
+    pub fn run_in_background(&self, work: Work) {
+        self.background.send(Owner::Server, Task::Work(work), || self.runner());
+    }
+
+    /// Runs all queued work on the calling thread, for a server without threads.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn work_off(&self, server: &Arc<Server>) {
+        let run = |task: Task| task.run(server);
+        while self.long.run_next(run) || self.background.run_next(run) {}
+    }
+
+    /// Ends the threads once their queues are empty, and returns them.
+    pub fn stop(&self) -> Vec<JoinHandle<()>> {
+        self.pools().into_iter().flat_map(Pool::close).collect()
+    }
+}
+
+impl Recipient {
+    pub fn new(worker: usize, session: &Session) -> Recipient {
+        let (client, protocol) = (session.client().id(), session.protocol());
+        let (sender, is_awaited) = (session.sender(), session.wants_reply());
+        Recipient { worker, client, protocol, sender, is_awaited }
+    }
+
+    /// Runs `job` on this thread, and sends the client its reply or its error.
+    pub fn answer(
+        &self,
+        server: &Arc<Server>,
+        job: impl FnOnce(&Arc<Server>, &mut Reply<'_>) -> CommandResult,
+        mut unfinished: Option<Unfinished>,
+    ) {
+        let (mut bytes, mut may_retry) = (Vec::new(), false);
+        let mut reply = server
+            .data
+            .reply(&mut bytes, self.protocol, self.sender)
+            .up_to(server.data.longest_reply(self.sender));
+        let mut outcome = job(server, &mut reply);
+        let is_cut = reply.is_cut();
+        // The worker counts the buffer as soon as it has it.
+        server.data.memory().hand_over(&reply);
+        let mut reply = bytes;
+        if is_cut {
+            outcome = Err(LONG_REPLY);
+            if self.sender == Sender::Client && self.is_awaited {
+                // As in Redis. A command that has written was undone instead.
+                tracing::warn!(client = self.client.0, "closed: output buffer limit (long reply)");
+                server.clients.note(ConnectionEvent::OverOutputLimit);
+                server
+                    .clients
+                    .get(self.client)
+                    .iter()
+                    .for_each(|client| server.workers.kill(client));
+            }
+        }
+        if let Err(error) = outcome {
+            may_retry = error.may_retry();
+            let text = error.to_string();
+            server.stats.worker(self.worker).error(&text);
+            server.note_error(self.sender, &error);
+            if let Some(unfinished) = &mut unfinished {
+                unfinished.outcome = Outcome::Failed;
+            }
+            reply = Vec::new();
+            Reply::new(&mut reply, self.protocol).error(&text);
+        }
+        let client = self.client;
+        let done = JobDone { client, reply, depends: None, unfinished, may_retry };
+        server.workers.all()[self.worker].send(Message::Done(done));
+    }
+}

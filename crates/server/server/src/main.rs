@@ -1,0 +1,354 @@
+//! `aryavarth-server`: the program of the server. `aryavarth serve` finds it and replaces itself with it.
+//!
+//! ```text
+//!  file, environment, flags ─▶ Config ─┬─▶ log, signals ─▶ start_node ─▶ wait for a signal or SHUTDOWN
+//!                                      ├─ --check-config ─▶ exit
+//!                                      └─ --check-health ─▶ ask the server that runs with these settings
+//! ```
+
+use std::io::{self, Write};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
+
+use aryavarth_base::heap::CountingAllocator;
+use aryavarth_diagnostics::arguments::{SecretValues, given, hide_secrets, version_option};
+use aryavarth_diagnostics::command_line::quoted;
+use aryavarth_diagnostics::exit::Exit;
+use aryavarth_diagnostics::failure::{
+    Failure, Result, Style, misused, print_to_stderr, stderr_is_watched,
+};
+use aryavarth_diagnostics::logical_backup;
+use aryavarth_node::{NodeError, Start};
+use aryavarth_os::crashes::log_crashes;
+use aryavarth_os::logging::Console;
+use aryavarth_os::panics::end_process_on_panic;
+use aryavarth_os::signals::{self, Signal};
+use aryavarth_os::{heap, logging, process};
+use aryavarth_server::{Error, Running, Server, start_node};
+use aryavarth_settings::{
+    Config, LogFormat, Place, ServerArguments, Sources, Switch, Task, is_secret, standalone,
+};
+use clap::{Arg, ArgAction, FromArgMatches};
+use parking_lot::Mutex;
+
+/// Termination signals within this time count as one: a parent process may pass on a signal that
+/// the terminal has sent already.
+const SAME_SIGNAL: Duration = Duration::from_secs(1);
+
+/// Measures the memory of requests and indexes. Without it, only single large allocations are limited.
+#[global_allocator]
+static ALLOCATOR: CountingAllocator = CountingAllocator;
+
+#[path = "main/archive.rs"]
+mod archive;
+#[path = "main/fork.rs"]
+mod fork;
+#[cfg(feature = "simulation")]
+#[path = "main/planted_panic.rs"]
+mod planted_panic;
+#[path = "main/redis.rs"]
+mod redis;
+
+fn main() -> ExitCode {
+    hide_secrets(|option| {
+        // The new name of a command serves as a password.
+        let is_secret = is_secret(option) || option.eq_ignore_ascii_case(b"rename-command");
+        if is_secret { SecretValues::All } else { SecretValues::None }
+    });
+    if redis::is_called() {
+        return redis::main();
+    }
+    if std::env::args_os().nth(1).is_some_and(|word| word == archive::WORD) {
+        return archive::main();
+    }
+    if std::env::args_os().nth(1).is_some_and(|word| word == fork::WORD) {
+        return fork::main();
+    }
+    let (arguments, style) = match read_arguments() {
+        Ok(read) => read,
+        Err(error) => return misused(&error),
+    };
+    finish(run(arguments), style)
+}
+
+/// Reports a failure after the last lines of the log, and returns the exit code. A blocked log delays the
+/// exit only briefly.
+fn finish(outcome: Result<()>, style: Style) -> ExitCode {
+    let code = outcome.as_ref().map_or_else(Failure::exit_code, |()| ExitCode::SUCCESS);
+    if let Err(failure) = outcome {
+        logging::print_in_order(move || _ = failure.report(style));
+    }
+    logging::flush();
+    code
+}
+
+/// Ends the process without a graceful shutdown, once the log is written.
+fn exit_now(exit: Exit) -> ! {
+    logging::flush();
+    std::process::exit(i32::from(exit.code()))
+}
+
+fn read_arguments() -> std::result::Result<(ServerArguments, Style), clap::Error> {
+    let json = Arg::new("json")
+        .long("json")
+        .action(ArgAction::SetTrue)
+        .help("Print errors as JSON, one object a line");
+    let command = clap::Command::new("aryavarth-server")
+        .version(env!("CARGO_PKG_VERSION"))
+        .about("Serve a store to Redis clients; the same as `aryavarth serve`")
+        .disable_version_flag(true)
+        .args([json, version_option()]);
+    let matches = standalone(command).try_get_matches_from(given())?;
+    Ok((ServerArguments::from_arg_matches(&matches)?, Style::of(matches.get_flag("json"))))
+}
+
+fn run(arguments: ServerArguments) -> Result<()> {
+    let environment = std::env::vars_os().collect();
+    let mut sources =
+        Sources { file: arguments.file, environment, flags: arguments.flags, ..Sources::default() };
+    if arguments.task == Task::CheckHealth {
+        sources.remove_requests();
+    }
+    let config = Config::load(&sources).map_err(|error| failure(error.into()))?;
+    match arguments.task {
+        Task::Serve => serve(config, &sources, arguments.start, Console::Stderr, |_| {}),
+        Task::CheckHealth => check_health(&config),
+        Task::CheckConfig => Ok(()),
+    }
+}
+
+/// Runs the server until it is asked to end. Calls `announce` when it is ready.
+fn serve(
+    config: Config,
+    sources: &Sources,
+    start: Start,
+    console: Console,
+    announce: impl FnOnce(&Running),
+) -> Result<()> {
+    heap::limit_free_memory(process::usable_memory());
+    logical_backup::refuse(&config.dir)?;
+    let format = config.log_format;
+    if let Some(path) = &config.logfile {
+        let opened = logging::open_log(path);
+        opened.map_err(|error| Failure::file("open the log", path, &error))?;
+    }
+    let renamed = aryavarth_server::rename_commands(&config.redis.renamed_commands);
+    renamed.map_err(|error| Failure::new(Exit::Usage, error))?;
+    config.mode().set_for_process();
+    let logging = logging::init(&config, console);
+    let logging = logging.map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
+    if config.daemonize == Switch::Yes && !redis::is_called() {
+        tracing::warn!("`daemonize` ignored: it applies only under the name redis-server");
+    }
+    end_process_on_panic(Exit::Panicked.code().into());
+    let started = log_crashes(&config).and_then(|()| watch_signals());
+    let started = started.map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
+    let running = start_node(config, sources, start).map_err(failure)?;
+    running.server().set_logging(logging);
+    started.set(running.server());
+    #[cfg(feature = "simulation")]
+    planted_panic::arm(running.server());
+    running.announce();
+    announce(&running);
+    if format == LogFormat::Text {
+        greet(&running, console);
+    }
+    let server = Arc::clone(running.server());
+    running.wait().map_err(failure)?;
+    if format == LogFormat::Text && stderr_is_watched() {
+        let text = format!("Stopped: {}.", server.farewell());
+        logging::print_in_order(move || print_to_stderr(&text));
+    }
+    Ok(())
+}
+
+/// The exit code and message of an error of the server.
+fn failure(error: Error) -> Failure {
+    let exit = match &error {
+        Error::Config(_) | Error::NoListener | Error::Users(_) | Error::User { .. } => Exit::Usage,
+        Error::Cluster(NodeError::Setting { .. }) | Error::Backups(_) => Exit::Usage,
+        Error::Cluster(refusal) if refusal.is_refusal() => Exit::Refused,
+        _ => Exit::Io,
+    };
+    match error {
+        Error::Store(error) => error.into(),
+        Error::Listen { ref source, .. } if source.kind() == io::ErrorKind::AddrInUse => {
+            let advice = "stop the program that listens there, or choose another address: --port \
+                          sets the port for clients, and --admin-address that of the console";
+            Failure::new(exit, error.to_string()).hinted(exit, advice)
+        }
+        error => Failure::new(exit, error.to_string()),
+    }
+}
+
+// --- the health of a running server ---
+
+fn check_health(config: &Config) -> Result<()> {
+    let Some(address) = config.admin_address else {
+        let text = "no `admin-address` to ask at".to_owned();
+        return Err(Failure::new(Exit::Usage, text));
+    };
+    let failed = |error: io::Error| match error.kind() {
+        // The server answered with a reason.
+        io::ErrorKind::Other => Failure::new(Exit::Io, format!("{address}: {error}")),
+        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
+            Failure::new(Exit::Unreachable, format!("{address}: no answer in time"))
+        }
+        _ => Failure::new(Exit::Unreachable, format!("{address}: {error}")),
+    };
+    aryavarth_server::ask_health(address).map_err(failed)?;
+    // By default a server takes the next free port, so another server may answer at this address.
+    if config.place_of("admin-address") != Place::Default {
+        return Ok(());
+    }
+    let served = aryavarth_server::ask_addresses(address).map_err(failed)?;
+    match own_address(config) {
+        Some(own) if !served.is_empty() && !served.iter().any(|one| one.ends_with(&own)) => {
+            let others = served.join(", ");
+            let text = format!(
+                "{address}: the server of {others} answers there: give this one an `admin-address` of its own"
+            );
+            Err(Failure::new(Exit::Io, text))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The port or the path at which a server with these settings listens for clients.
+fn own_address(config: &Config) -> Option<String> {
+    let port = [config.port, config.tls_port].into_iter().find(|port| *port != 0);
+    let path = config.unixsocket.as_ref().map(|path| path.display().to_string());
+    port.map(|port| format!(":{port}")).or(path)
+}
+
+// --- signals ---
+
+/// The server that receives signals, once it has started.
+#[derive(Default)]
+struct Started {
+    server: OnceLock<Weak<Server>>,
+    /// Whether a signal to reload came before the server had started.
+    reload: AtomicBool,
+}
+
+impl Started {
+    fn set(&self, server: &Arc<Server>) {
+        // It is set once.
+        let _ = self.server.set(Arc::downgrade(server));
+        self.reload_if_asked();
+    }
+
+    fn reload_later(&self) {
+        self.reload.store(true, Ordering::SeqCst);
+        // The server may have started since.
+        self.reload_if_asked();
+    }
+
+    fn reload_if_asked(&self) {
+        if let Some(server) = self.server.get().and_then(Weak::upgrade)
+            && self.reload.swap(false, Ordering::SeqCst)
+        {
+            server.handle_signal(Signal::Reload);
+        }
+    }
+}
+
+/// Ends the server at SIGINT and SIGTERM: gracefully, or at once if it has not started yet or the signal is repeated.
+/// Acknowledged writes are on the disk at any moment.
+#[expect(clippy::disallowed_methods, reason = "the time between signals is no part of the store")]
+fn watch_signals() -> io::Result<Arc<Started>> {
+    let started = Arc::<Started>::default();
+    let (known, asked) = (Arc::clone(&started), Mutex::new(None::<(Instant, u64)>));
+    signals::watch(move |signal| {
+        let server = known.server.get().map(Weak::upgrade);
+        let ends = signal != Signal::Reload;
+        let aborted = server.iter().flatten().next().map(|server| server.aborted_shutdowns());
+        let mut asked = asked.lock();
+        // A signal whose shutdown was aborted does not count.
+        asked.take_if(|(_, before)| aborted.is_some_and(|aborted| aborted != *before));
+        match server {
+            None if ends => {
+                tracing::info!("stopped by a signal during the start");
+                exit_now(Exit::Done);
+            }
+            Some(_) if ends && asked.is_some_and(|(at, _)| at.elapsed() >= SAME_SIGNAL) => {
+                tracing::warn!("stopped at once by a second signal");
+                exit_now(Exit::OutcomeUnknown);
+            }
+            None => known.reload_later(),
+            Some(Some(server)) => {
+                if ends {
+                    asked.get_or_insert_with(|| (Instant::now(), server.aborted_shutdowns()));
+                }
+                server.handle_signal(signal);
+            }
+            _ => {}
+        }
+    })?;
+    Ok(started)
+}
+
+// --- the greeting ---
+
+fn greet(running: &Running, console: Console) {
+    let server = running.server();
+    let config = server.config.current();
+    let addresses = server.instance.addresses().join(", ");
+    let version = env!("CARGO_PKG_VERSION");
+    let peers = config.peer_address.filter(|_| server.cluster.is_some());
+    let peers = peers.map_or(String::new(), |peers| format!("  other nodes {peers}\n"));
+    let admin = running.admin_address().map_or("none".to_owned(), |at| format!("http://{at}"));
+    let greeting = format!(
+        "Aryavarth {version}\n  \
+           clients     {addresses}\n\
+         {peers}  \
+           directory   {}\n  \
+           durability  {}\n  \
+           console     {admin}\n  \
+           try         {}\n\
+         Ctrl-C ends it.",
+        config.dir.display(),
+        server.durability_text(),
+        try_line(&config),
+    );
+    // The pipe may be closed.
+    logging::print_in_order(move || _ = writeln!(console.writer(), "{greeting}"));
+}
+
+/// A command that the user can try.
+fn try_line(config: &Config) -> String {
+    let program = command_line();
+    match (config.port, &config.unixsocket) {
+        (0, Some(path)) => format!("redis-cli -s {} set username john", quoted(path)),
+        (0, None) => format!("{program} cli --tls --addr localhost:{}", config.tls_port),
+        (port, _) => match reached_at(config, port) {
+            usual if usual == SocketAddr::from((Ipv4Addr::LOCALHOST, 6379)) => {
+                format!("{program} cli set username john")
+            }
+            address => format!("{program} --addr {address} cli set username john"),
+        },
+    }
+}
+
+/// The command line's program, by the name that the user typed: `aryavarth serve` appends `-server` to its own.
+fn command_line() -> String {
+    let own = std::env::args_os().next().unwrap_or_default();
+    let own = own.to_string_lossy();
+    if redis::is_called() {
+        return "aryavarth".to_owned();
+    }
+    own.strip_suffix("-server").unwrap_or("aryavarth").to_owned()
+}
+
+/// The address at which this machine reaches a server that listens on `bind`.
+fn reached_at(config: &Config, port: u16) -> SocketAddr {
+    let host = match config.bind.first().map(|bind| bind.address) {
+        Some(IpAddr::V6(host)) if host.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+        Some(host) if !host.is_unspecified() => host,
+        _ => Ipv4Addr::LOCALHOST.into(),
+    };
+    SocketAddr::new(host, port)
+}

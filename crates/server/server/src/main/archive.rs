@@ -1,0 +1,67 @@
+//! What the command line cannot do with backups: reach object storage, and run commands.
+//!
+//! ```text
+//!  --archive storage URL                                                          answers requests on its standard input
+//!  --archive restore URL|PATH HISTORY DIRECTORY end|TIME|POSITION PREFIX [skip]   prints one JSON object
+//! ```
+
+use std::ffi::{OsStr, OsString};
+use std::io::{self, Write};
+use std::process::ExitCode;
+
+use aryavarth_backup::{Archive, Directory, Error, History, Plan, Result, Timestamp, Until, serve};
+use aryavarth_diagnostics::exit::Exit;
+use aryavarth_object_storage::ObjectStorage;
+use aryavarth_os::panics::end_process_on_panic;
+use aryavarth_server::restore::{OnRefusal, Restored, restore};
+use aryavarth_settings::is_url;
+use serde_json::{Value, json};
+
+/// The first argument.
+pub const WORD: &str = "--archive";
+
+pub fn main() -> ExitCode {
+    end_process_on_panic(Exit::Panicked.code().into());
+    let ended = match &aryavarth_diagnostics::arguments::given()[2..] {
+        [task, url] if task == "storage" => {
+            let storage = ObjectStorage::open(&url.to_string_lossy(), || false);
+            serve(&storage, io::stdin().lock(), io::stdout().lock()).map(|()| Exit::Done)
+        }
+        words => {
+            let (answer, exit) = match run_restore(words) {
+                Ok(answer) => (answer, Exit::Done),
+                Err(error) => (json!({ "error": error.to_string() }), error.exit()),
+            };
+            writeln!(io::stdout(), "{answer}").map(|()| exit)
+        }
+    };
+    ExitCode::from(ended.unwrap_or(Exit::Io).code())
+}
+
+fn run_restore(words: &[OsString]) -> Result<Value> {
+    let (words, on_refusal) = match words {
+        [others @ .., last] if words.len() == 7 && last == "skip" => (others, OnRefusal::Skip),
+        _ => (words, OnRefusal::Fail),
+    };
+    let (source, history, directory, until, prefix) = match words {
+        [task, source, history, directory, until, prefix] if task == "restore" => {
+            (source, history.to_string_lossy(), directory, until.to_string_lossy(), prefix)
+        }
+        _ => return Err(Error::Server("use `aryavarth restore`".to_owned())),
+    };
+    let until = if until == "end" { Until::End } else { Until::parse(&until)? };
+    let History { id, archive, catalog } =
+        open(source)?.select(Some(&*history).filter(|id| !id.is_empty()))?;
+    let plan = Plan::new(&catalog, until)?;
+    let Restored { keys, skipped } =
+        restore(&archive, &plan, directory.as_ref(), prefix.as_encoded_bytes(), on_refusal)?;
+    let time = Timestamp(plan.end.time).to_string();
+    Ok(json!({ "keys": keys, "skipped": skipped, "time": time, "history": id }))
+}
+
+fn open(source: &OsStr) -> Result<Archive> {
+    Ok(match source.to_str().filter(|text| is_url(text)) {
+        Some(url) => Archive::new(ObjectStorage::open(url, || false)?),
+        None => Archive::new(Directory(source.into())),
+    })
+}

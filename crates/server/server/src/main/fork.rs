@@ -1,0 +1,70 @@
+//! The work of `aryavarth cluster fork`, which the command line delegates to this program because it
+//! does not link the code of a cluster.
+//!
+//! ```text
+//!  --fork text|json DIRECTORY…
+//! ```
+
+use std::fmt::Write as _;
+use std::io::{self, Write as _};
+use std::process::ExitCode;
+
+use aryavarth_diagnostics::exit::Exit;
+use aryavarth_diagnostics::failure::{Failure, Style};
+use aryavarth_node::{DataDir, Fork, ForkedNode, NodeError, fork};
+use aryavarth_os::panics::end_process_on_panic;
+use aryavarth_server::Error;
+use aryavarth_settings::Config;
+use aryavarth_topology::Mode;
+use serde_json::json;
+
+/// The first argument.
+pub const WORD: &str = "--fork";
+
+pub fn main() -> ExitCode {
+    end_process_on_panic(Exit::Panicked.code().into());
+    let arguments = aryavarth_diagnostics::arguments::given();
+    let [_, _, style, directories @ ..] = arguments else {
+        return Failure::new(Exit::Usage, "use `aryavarth cluster fork`").report(Style::of(false));
+    };
+    let style = Style::of(style == "json");
+    let data_dirs: Vec<DataDir> = directories.iter().map(DataDir::new).collect();
+    match fork(&data_dirs, &Config::default().store_options()) {
+        Ok(forked) => {
+            let text = if style == Style::Json { to_json(&forked) } else { to_text(&forked) };
+            // The fork is complete even if the reader has closed the pipe.
+            let _ = writeln!(io::stdout(), "{text}");
+            ExitCode::SUCCESS
+        }
+        Err(NodeError::Store(error)) => Failure::from(error).report(style),
+        Err(error) => super::failure(Error::Cluster(error)).report(style),
+    }
+}
+
+fn to_json(forked: &Fork) -> String {
+    let node = |it: &ForkedNode| {
+        let shards: Vec<u16> = it.shards.iter().map(|shard| shard.0).collect();
+        json!({"node": it.node.0, "directory": it.directory.to_string_lossy(), "shards": shards})
+    };
+    let nodes: Vec<_> = forked.nodes.iter().map(node).collect();
+    let cluster = forked.topology.cluster().to_string();
+    json!({"cluster": cluster, "origin": forked.origin.to_string(), "nodes": nodes}).to_string()
+}
+
+fn to_text(forked: &Fork) -> String {
+    let cluster = forked.topology.cluster();
+    let mut text = format!("Created cluster {cluster} from copies of cluster {}.\n", forked.origin);
+    for ForkedNode { node, directory, shards } in &forked.nodes {
+        let numbers: Vec<String> = shards.iter().map(ToString::to_string).collect();
+        let role = match (forked.topology.mode(), numbers.len()) {
+            (_, 0) => "receives its data from the others".to_owned(),
+            (Mode::Replicated, _) => "has the newest data".to_owned(),
+            (Mode::Sharded, 1) => format!("has the newest copy of shard {}", numbers[0]),
+            (Mode::Sharded, _) => format!("has the newest copies of shards {}", numbers.join(", ")),
+        };
+        // Writing to a string cannot fail.
+        let _ = writeln!(text, "  node {node} in {} {role}", directory.display());
+    }
+    text + "Start a node on each of these directories, with a `join` setting that lists the new peer addresses.\n\
+            Any further node must start with an empty directory: a copy that was not named here cannot join."
+}

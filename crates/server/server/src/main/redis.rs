@@ -1,0 +1,223 @@
+//! `redis-server` and `valkey-server`: this program under the names of Redis, with its command line and its file.
+
+use std::io::{self, Read, Write};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitCode, Stdio};
+
+use aryavarth_diagnostics::arguments::given;
+use aryavarth_diagnostics::exit::Exit;
+use aryavarth_diagnostics::failure::{Failure, Result, Style};
+use aryavarth_node::Start;
+use aryavarth_os::logging::Console;
+use aryavarth_settings::{Config, NO_SENTINEL, RedisArguments, RedisCall, Sources, Switch};
+use aryavarth_topology::Address;
+
+/// The names of the program.
+const NAMES: [&str; 2] = ["redis-server", "valkey-server"];
+
+/// Names that the image gives the program, so that it can say what to do instead.
+const SENTINEL_NAMES: [&str; 2] = ["redis-sentinel", "valkey-sentinel"];
+
+/// Distance of the port for other nodes from that for clients, as in Redis Cluster.
+const PEERS_ABOVE: u16 = 10_000;
+
+/// Set for the process that `daemonize yes` starts.
+const IN_BACKGROUND: &str = "REDIS_SERVER_IN_BACKGROUND";
+
+const USAGE: &str = "\
+Usage: redis-server [FILE] [--OPTION VALUE …]… [-]
+       redis-server -v | --version | -h | --help
+
+FILE is a redis.conf. Each option of that file can also be given on the command line; with `-`, more lines are read from
+standard input. Variables such as ARYAVARTH_REQUIREPASS set defaults.
+
+Examples:
+       redis-server                                      with defaults, on port 6379
+       redis-server /etc/redis/6379.conf
+       redis-server --port 7777 --requirepass secret
+       redis-server /etc/myredis.conf --loglevel verbose
+       echo 'maxmemory 128mb' | redis-server -
+
+This is Aryavarth, which stores data durably and in its own format. All settings: docs/configuration.md";
+
+/// Whether the program was started by one of the names of Redis.
+pub fn is_called() -> bool {
+    has_name_in(&NAMES) || has_name_in(&SENTINEL_NAMES)
+}
+
+fn has_name_in(names: &[&str]) -> bool {
+    let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    program.file_name().is_some_and(|name| names.iter().any(|known| name == *known))
+}
+
+pub fn main() -> ExitCode {
+    if has_name_in(&SENTINEL_NAMES) {
+        return Failure::new(Exit::Usage, NO_SENTINEL).report(Style::Text);
+    }
+    let call = match RedisCall::parse(given().iter().skip(1).cloned()) {
+        Ok(call) => call,
+        Err(text) => return Failure::new(Exit::Usage, text).report(Style::Text),
+    };
+    let outcome = match call {
+        RedisCall::Version => print(&format!(
+            // Programs that start Redis for their tests read the version from this line.
+            "Redis server v={} sha=00000000:0 malloc=libc bits={} build=aryavarth-{}",
+            aryavarth_server::REDIS_VERSION,
+            usize::BITS,
+            env!("CARGO_PKG_VERSION"),
+        )),
+        RedisCall::Help => print(USAGE),
+        RedisCall::Serve(arguments) => serve(arguments),
+    };
+    super::finish(outcome, Style::Text)
+}
+
+/// Gives a node of a cluster the addresses that Redis finds by itself.
+fn choose_cluster_addresses(config: &mut Config) {
+    if config.cluster == Switch::No {
+        return;
+    }
+    let port = if config.port == 0 { config.tls_port } else { config.port };
+    let bound = config.bind.iter().map(|bind| bind.address).find(|ip| !ip.is_unspecified());
+    let is_protected =
+        config.protected_mode == Switch::Yes && config.requirepass.reveal().is_none();
+    let own = bound.or_else(|| outgoing_address().filter(|_| !is_protected));
+    let own =
+        config.peer_address.map(|peer| peer.ip()).or(own).unwrap_or(Ipv4Addr::LOCALHOST.into());
+    let peer_port = match config.cluster_port {
+        0 => port.checked_add(PEERS_ABOVE),
+        chosen => Some(chosen),
+    };
+    config.peer_address = config.peer_address.or(peer_port.map(|port| SocketAddr::new(own, port)));
+    if config.announce_address.is_none() && bound.is_none() {
+        config.announce_address = Address::new(&own.to_string(), port).ok();
+    }
+}
+
+/// The address of this machine on its default route. No packet is sent.
+fn outgoing_address() -> Option<IpAddr> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    // An address for documentation (RFC 5737).
+    socket.connect((Ipv4Addr::new(198, 51, 100, 1), 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+fn print(text: &str) -> Result<()> {
+    writeln!(io::stdout(), "{text}").map_err(|_| Failure::ReaderGone)
+}
+
+fn serve(mut arguments: RedisArguments) -> Result<()> {
+    if arguments.reads_input {
+        let read = io::stdin().read_to_string(&mut arguments.input);
+        read.map_err(|error| Failure::file("read", Path::new("standard input"), &error))?;
+    }
+    // The server enters its directory, and `CONFIG REWRITE` needs the file.
+    arguments.file = arguments.file.map(|file| std::path::absolute(&file).unwrap_or(file));
+    arguments.directory = std::env::current_dir().unwrap_or_default();
+    let input = arguments.input.clone();
+    let environment = std::env::vars_os().collect();
+    let sources = Sources { environment, redis: Some(arguments), ..Sources::default() };
+    let mut config = Config::load(&sources).map_err(|error| super::failure(error.into()))?;
+    let is_in_background = std::env::var_os(IN_BACKGROUND).is_some();
+    if config.daemonize == Switch::Yes && !is_in_background {
+        return start_in_background(&input);
+    }
+    if is_in_background {
+        // Fails only if the process has a session of its own already.
+        let _ = rustix::process::setsid();
+    }
+    enter_directory(&mut config)?;
+    choose_cluster_addresses(&mut config);
+    let usual_pid_file = is_in_background.then(|| PathBuf::from("/var/run/redis.pid"));
+    let pid_file = config.pidfile.clone().or(usual_pid_file);
+    // In the background, standard output only notifies the parent that the server is ready.
+    let console = if is_in_background { Console::Stderr } else { Console::Stdout };
+    let (log_ready, has_logfile) = (ready_message(&config), config.logfile.is_some());
+    let outcome = super::serve(config, &sources, Start::Resume, console, |running| {
+        if let Some(path) = &pid_file {
+            write_pid(path);
+        }
+        running.server().loading.after(log_ready);
+        if is_in_background {
+            // Scripts read the log file as soon as the parent has exited.
+            aryavarth_os::logging::flush();
+            // The process that waits for the line may be gone.
+            let _ = writeln!(io::stdout(), "ready");
+        }
+    });
+    if let Some(path) = &pid_file {
+        remove(path);
+    }
+    // Programs that start Redis look in its log for a reason, such as "Address already in use".
+    if let Err(Failure::Reported { message, .. }) = &outcome
+        && (has_logfile || !is_output_merged())
+    {
+        tracing::error!("{message}");
+    }
+    outcome
+}
+
+/// Logs the words for which programs that start Redis wait.
+fn ready_message(config: &Config) -> fn() {
+    match (config.port, config.tls_port) {
+        (0, 0) => || tracing::info!("* Ready to accept connections unix"),
+        (0, _) => || tracing::info!("* Ready to accept connections tls"),
+        _ => || tracing::info!("* Ready to accept connections tcp"),
+    }
+}
+
+/// Whether standard output and standard error are the same file.
+fn is_output_merged() -> bool {
+    let files = [rustix::fs::fstat(io::stdout()), rustix::fs::fstat(io::stderr())];
+    let [output, errors] = files.map(|file| file.ok().map(|file| (file.st_dev, file.st_ino)));
+    output == errors
+}
+
+/// Enters `dir`, so that all relative paths begin there, as in Redis.
+fn enter_directory(config: &mut Config) -> Result<()> {
+    let entered = std::env::set_current_dir(&config.dir).and_then(|()| std::env::current_dir());
+    config.dir = entered.map_err(|error| Failure::file("enter", &config.dir, &error))?;
+    Ok(())
+}
+
+// --- daemonize ---
+
+/// Starts this program again without a terminal, and waits until it is ready.
+fn start_in_background(input: &str) -> Result<()> {
+    let failed = |error| Failure::new(Exit::Io, format!("start in the background: {error}"));
+    let mut child = spawn(input).map_err(failed)?;
+    let ready = child.stdout.take().map_or(Ok(0), |mut output| output.read(&mut [0]));
+    if ready.map_err(failed)? > 0 {
+        return Ok(());
+    }
+    let status = child.wait().map_err(failed)?;
+    let text = format!(
+        "the server in the background ended ({status}): start it with `--daemonize no` to see why"
+    );
+    Err(Failure::new(Exit::Io, text))
+}
+
+fn spawn(input: &str) -> io::Result<Child> {
+    let words = given();
+    let mut command = Command::new(std::env::current_exe()?);
+    command.arg0(&words[0]).args(&words[1..]).env(IN_BACKGROUND, "yes");
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+    let mut child = command.spawn()?;
+    child.stdin.take().map_or(Ok(()), |mut stdin| stdin.write_all(input.as_bytes()))?;
+    Ok(child)
+}
+
+#[expect(clippy::disallowed_methods, reason = "the file is no part of the store")]
+fn write_pid(path: &Path) {
+    if let Err(error) = std::fs::write(path, format!("{}\n", std::process::id())) {
+        tracing::warn!(file = %path.display(), %error, "the file with the process id was not written");
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "the file is no part of the store")]
+fn remove(path: &Path) {
+    // It was not written if the start failed.
+    let _ = std::fs::remove_file(path);
+}

@@ -1,0 +1,271 @@
+//! The one budget that divides the memory and the volume among the parts of the server.
+//!
+//! The kernel kills a process whose container is full, unless it can reclaim page cache. The heap
+//! cannot be reclaimed, and neither can [files in memory](crate::memory_files). So each limit on them
+//! is derived here, from one [`Measurement`]:
+//!
+//! ```text
+//!  memory  │ margin │ process, clients │ index │ files in memory │ record cache, page cache │
+//!                                                      │
+//!  files   │ live records │ garbage │ reserve │ checkpoint │ ◀── also limited by the volume
+//! ```
+//!
+//! Each part may use what the parts to its left leave. For example, if clients take 10 MB more, the
+//! caches shrink by 10 MB. If there are no caches because the files are in memory, then the files
+//! shrink instead: compaction removes garbage, and the limit of the live records falls, so that a
+//! cache evicts keys.
+//!
+//! # Invariants
+//! - The index and the files may each use a sixteenth of the memory, whatever else is using it, so
+//!   that other programs cannot empty a cache.
+//! - The measured memory stops the growth of the index, but never shrinks it, because the allocator
+//!   may keep the memory of removed keys.
+
+use aryavarth::{Options, Space, Stats};
+use aryavarth_keyspace::eviction::room::{INDEX_ENTRY, LogRoom, Room};
+use aryavarth_os::process;
+use aryavarth_settings::Config;
+
+/// Bytes for the pages of the program, for sockets and other memory of the kernel, and for whatever
+/// grows between two measurements. See [`margin`].
+const MARGIN: u64 = 12 << 20;
+/// The margin of the caches, which is constant because the kernel reclaims the page cache.
+const CACHE_MARGIN: u64 = 16 << 20;
+/// Bytes that the process needs beside the index when it opens the store.
+const PROCESS: u64 = 24 << 20;
+/// The index, the files and the clients may each always use 1/n of the memory.
+const LEAST_PART: u64 = 16;
+/// Clients use at most 1/n of the memory, and so do the old versions that a snapshot keeps.
+const CLIENTS_PART: u64 = 4;
+/// A buffer of the store's background work takes at most 1/n of the memory.
+const BUFFER_PART: u64 = 32;
+/// Opening needs memory for each removal since the checkpoint. So the log between two checkpoints is
+/// at most 1/n of the memory.
+const REPLAY_PART: u64 = 2;
+/// Bytes of space for an entry in a checkpoint, with the margin that compaction keeps for it.
+const CHECKPOINT_ENTRY: u64 = 12;
+/// The live records are not limited while the free space exceeds the log by this many bytes.
+const FAR: u64 = 1 << 30;
+/// Garbage and the reserve get 1/n of a volume. With less, compaction would mostly copy.
+const GARBAGE_PART_OF_VOLUME: u64 = 5;
+/// Garbage and the reserve get only 1/n of the files in memory, where copies are cheap.
+const GARBAGE_PART_OF_MEMORY: u64 = 7;
+
+/// The state of the process and its store at one time. Sizes are in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Measurement {
+    /// The limit of the container, or the memory of the machine.
+    pub usable: u64,
+    /// What the process could still take if it gave up the page cache, where that is known.
+    pub left: Option<u64>,
+    /// The resident heap and stacks of the process.
+    pub anonymous: u64,
+    /// The memory that clients use.
+    pub clients: u64,
+    /// The most memory that clients have recently needed for large commands.
+    pub demand: u64,
+    pub stats: Stats,
+    /// The space for the store, within the previous [`Budget::files`].
+    pub space: Option<Space>,
+    /// `None` if the files of the store never take memory.
+    pub files: Option<FileUsage>,
+}
+
+/// The memory that files take, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct FileUsage {
+    /// The files of the store that are on the heap.
+    pub on_heap: u64,
+    /// All files on the tmpfs of the store, including those of other programs. `None` if the store
+    /// is not on a tmpfs.
+    pub on_tmpfs: Option<u64>,
+    /// By how much the files and their free space exceed the previous [`Budget::files`].
+    pub excess: u64,
+}
+
+impl FileUsage {
+    pub fn total(self) -> u64 {
+        self.on_heap + self.on_tmpfs.unwrap_or(0)
+    }
+}
+
+/// The limits that follow from a measurement, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Budget {
+    /// The limit for all clients, unless `maxmemory-clients` is set.
+    pub clients: u64,
+    /// The limit of [`FileUsage::total`].
+    pub files: u64,
+    /// The memory for the record cache and the page cache together.
+    pub caches: u64,
+    /// The limits of the index and of the live records.
+    pub room: Room,
+}
+
+/// Derives budgets from successive measurements.
+#[derive(Debug, Default)]
+pub(crate) struct Planner {
+    /// The number of entries that the index had when memory became short.
+    index_frozen_at: Option<u64>,
+}
+
+impl Planner {
+    /// Divides the memory. The settings `memory-budget` and `index-memory` override their parts.
+    pub fn plan(&mut self, measured: &Measurement, config: &Config) -> Budget {
+        // A server that cannot evict gives up only garbage for the sake of large commands. Otherwise
+        // it would have to refuse small writes, too.
+        let can_make_room = config.is_cache() || measured.live_records_fit_easily();
+        let demand = if can_make_room { measured.demand } else { 0 };
+        let measured = &Measurement { demand, ..*measured };
+        let caches = match config.memory_budget.0 {
+            0 => measured.for_caches(),
+            bytes => bytes,
+        };
+        let records = match config.index_memory.0 {
+            0 => self.for_index(measured),
+            bytes => bytes / INDEX_ENTRY,
+        };
+        let room = Room { records: Some(records), log: measured.for_live_records() };
+        Budget { clients: measured.for_clients(), files: measured.for_files(), caches, room }
+    }
+
+    /// Returns the maximum number of entries in the index. It gets at most 70 % of the memory, because
+    /// recovery and `FLUSHALL` need the rest.
+    fn for_index(&mut self, measured: &Measurement) -> u64 {
+        let Measurement { usable, stats, .. } = *measured;
+        // Files give way to the index: the limit of the live records falls while the index grows.
+        let yielding = stats.cache_bytes + measured.log_in_memory();
+        let spare = measured.free().saturating_add(yielding).saturating_sub(margin(usable));
+        self.index_frozen_at = (spare == 0).then(|| self.index_frozen_at.unwrap_or(stats.keys));
+        let fitting = self.index_frozen_at.unwrap_or(stats.keys + spare / INDEX_ENTRY);
+        let share = usable.saturating_sub(PROCESS) / 10 * 7;
+        fitting.min(share / INDEX_ENTRY).max(usable / LEAST_PART / INDEX_ENTRY)
+    }
+}
+
+impl Measurement {
+    /// Measures the process, as if it had an empty store and no clients. This reads several files of
+    /// the kernel, which is a noticeable part of an idle server's work.
+    pub fn of_process() -> Measurement {
+        Measurement {
+            usable: process::usable_memory(),
+            left: process::memory_left(),
+            anonymous: process::anonymous_memory(),
+            ..Measurement::default()
+        }
+    }
+
+    /// Returns the limit of [`FileUsage::total`].
+    pub fn for_files(&self) -> u64 {
+        let Some(files) = self.files else { return u64::MAX };
+        // After a crash, the index needs about half of its size again while the store opens.
+        let withheld = margin(self.usable) + self.stats.index_bytes / 2 + self.for_large_commands();
+        let fitting = files.total().saturating_add(self.free()).saturating_sub(withheld);
+        let of_others = files.total().saturating_sub(self.log_in_memory());
+        fitting.max(of_others + self.usable / LEAST_PART)
+    }
+
+    /// Returns what the files must leave, beside the margin, so that [`for_clients`](Self::for_clients)
+    /// reaches the recent demand.
+    fn for_large_commands(&self) -> u64 {
+        let fits_into_margin = self.demand <= self.usable / LEAST_PART;
+        if fits_into_margin { 0 } else { (self.demand / 2 * 3).saturating_sub(self.clients) }
+    }
+
+    /// Whether the live records leave a quarter of the memory for files.
+    fn live_records_fit_easily(&self) -> bool {
+        let of_others = self.files.map_or(0, FileUsage::total).saturating_sub(self.log_in_memory());
+        let needed = self.stats.live_bytes / 3 * 4 + self.stats.keys * CHECKPOINT_ENTRY;
+        of_others + needed + self.demand / 3 <= self.for_files()
+    }
+
+    /// Returns the bytes of the log that are in files in memory.
+    fn log_in_memory(&self) -> u64 {
+        self.files.map_or(0, |files| files.total().min(self.stats.log_bytes))
+    }
+
+    /// Returns the memory that nothing but the page cache uses.
+    fn free(&self) -> u64 {
+        let left = self.left.unwrap_or(u64::MAX);
+        let Some(files) = self.files else { return left };
+        // A restarted container is not charged for the files of its predecessor, but its pod is.
+        let on_tmpfs = files.on_tmpfs.unwrap_or(0).min(self.stats.log_bytes);
+        left.min(self.usable.saturating_sub(self.anonymous + on_tmpfs))
+    }
+
+    fn for_clients(&self) -> u64 {
+        let most = self.usable / CLIENTS_PART;
+        if self.files.is_none() {
+            return most;
+        }
+        // Unlike the page cache, files cannot give way at once. Clients get two thirds of the spare
+        // memory, because the log and compaction also make copies of large values.
+        let spare = self.free().saturating_add(self.clients).saturating_sub(margin(self.usable));
+        (spare / 3 * 2).clamp(self.usable / LEAST_PART, most)
+    }
+
+    fn for_caches(&self) -> u64 {
+        let Some(left) = self.left else { return u64::MAX };
+        if self.log_in_memory() > 0 && self.log_in_memory() == self.stats.log_bytes {
+            // The log never exceeds this budget, so no records are cached a second time.
+            return self.usable;
+        }
+        // The record cache must give way before the files reach their own margin.
+        let for_files = if self.log_in_memory() > 0 { margin(self.usable) } else { 0 };
+        (left + self.stats.cache_bytes).saturating_sub(CACHE_MARGIN + for_files)
+    }
+
+    fn for_live_records(&self) -> Option<LogRoom> {
+        let stats = &self.stats;
+        let space = self.space.filter(|space| space.free < stats.log_bytes + FAR)?;
+        let capacity = stats.log_bytes + space.free + space.reserved;
+        let capacity = capacity.saturating_sub(stats.keys * CHECKPOINT_ENTRY);
+        let Some(files) = self.files else {
+            return Some(LogRoom::Volume(capacity - capacity / GARBAGE_PART_OF_VOLUME));
+        };
+        let memory_free = self.for_files().saturating_sub(files.total());
+        if files.on_tmpfs.is_some() && memory_free > space.free + FAR.min(self.usable / 2) {
+            // The tmpfs is much smaller than the memory, so it is a volume like any other.
+            return Some(LogRoom::Volume(capacity - capacity / GARBAGE_PART_OF_VOLUME));
+        }
+        // Compaction must be able to copy a large value, which is a third of its command's demand.
+        let capacity =
+            (capacity + stats.cache_bytes).saturating_sub(files.excess + self.demand / 3);
+        Some(LogRoom::Memory(capacity - capacity / GARBAGE_PART_OF_MEMORY))
+    }
+}
+
+/// Returns the bytes of `usable` that neither the index nor files may take.
+fn margin(usable: u64) -> u64 {
+    MARGIN.max(usable / LEAST_PART)
+}
+
+/// Returns the bytes that a file outside of the store, such as an RDB file, may still take on a tmpfs.
+pub(crate) fn left_for_other_files() -> u64 {
+    let left = process::memory_left().unwrap_or(u64::MAX);
+    // A machine whose other programs have taken the margin can still save a small store.
+    left.saturating_sub(margin(process::usable_memory()).min(MARGIN.max(left / 2)))
+}
+
+/// Adapts the options of a store that is about to be opened to the memory of the process.
+pub(crate) fn fit(options: Options, config: &Config) -> Options {
+    let measured = Measurement::of_process();
+    // A save needs its snapshot until the end, however many keys clients change concurrently.
+    let snapshots = match config.snapshot_memory.0 {
+        0 => measured.usable / CLIENTS_PART,
+        bytes => bytes,
+    };
+    options
+        .memory_budget(Planner::default().plan(&measured, config).caches)
+        .snapshot_memory(snapshots)
+        .buffer_size(measured.usable / BUFFER_PART)
+        .checkpoint_interval(config.checkpoint_interval.0.min(measured.usable / REPLAY_PART))
+}
+
+/// Returns [`Budget::caches`] for monitoring: 0 if there is no limit, as for `maxmemory`.
+pub(crate) fn shown(stats: &Stats) -> u64 {
+    if stats.memory_budget == u64::MAX { 0 } else { stats.memory_budget }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,155 @@
+//! Runs the requests that another node has forwarded.
+
+use std::sync::Arc;
+
+use aryavarth_connections::clients::{Origin, UnblockReply};
+use aryavarth_connections::net::handle::CallState;
+use aryavarth_connections::net::{Message, PeerReplies, PeerRequests, WorkerHandle};
+use aryavarth_connections::session::Session;
+use aryavarth_connections::session::watched_keys::Ticket;
+use aryavarth_node::retry_later;
+use aryavarth_topology::NodeId;
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use super::keyspace::shards::leadership;
+use super::peer_replies;
+use super::requests::{Condition, RECALL, Received, decode};
+use super::watch::{self, ParkedWatch, ParkedWatches};
+use crate::server::Server;
+
+/// Executes requests that another node forwarded, on the least busy worker. Returns nothing if that
+/// was interrupted.
+pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, body: &[u8]) -> Bytes {
+    if body == RECALL {
+        for client in server.clients.all() {
+            if matches!(*client.origin(), Origin::Node(node) if node == from) {
+                server.workers.unblock(&client, UnblockReply::Stopping);
+            }
+        }
+        return Bytes::new();
+    }
+    let Some(received) = decode(body) else { return Bytes::new() };
+    let Received { protocol, database, user, condition, requests } = received;
+    let selected = if user.is_none() { database.unstaged() } else { database };
+    if server.data.databases().find(i64::from(selected.0)).is_none() {
+        return Bytes::from_static(
+            b"-ERR DB index is out of range: give all nodes the same setting `databases`\r\n",
+        );
+    }
+    let login = match user {
+        None => None,
+        Some(user) => match server.acl.login_verified(user) {
+            Some(login) => Some(login),
+            None => return unknown_user(user),
+        },
+    };
+    let run = |state| {
+        let (requests, replies) = PeerRequests::new(requests.to_vec());
+        // Without a worker, the dropped requests answer that they are unread.
+        if let Some(worker) = WorkerHandle::least_busy(server.workers.all()) {
+            worker.send(Message::PeerRequests { requests, from, login, protocol, database, state });
+        }
+        replies
+    };
+    let response = run_under(server, condition, run).await;
+    peer_replies::count(server.data.memory(), response.unwrap_or_default())
+}
+
+/// Runs requests if their condition holds. `None` if they were interrupted.
+async fn run_under(
+    server: &Server,
+    condition: Option<Condition>,
+    run: impl FnOnce(CallState) -> oneshot::Receiver<PeerReplies>,
+) -> Option<Bytes> {
+    let plain = CallState::default();
+    let replies = match condition {
+        None => run(plain).await.ok()?,
+        Some(Condition::Unchanged(number)) => {
+            run(CallState { resumed_watch: Some(number), ..plain }).await.ok()?
+        }
+        Some(Condition::Watches(resumed_watch)) => {
+            let node = server.cluster.as_deref()?.member()?.id();
+            let number = server.parked_watches.issue();
+            let replies =
+                run(CallState { resumed_watch, parking: Some(number), ..plain }).await.ok()?;
+            if replies.bytes == watch::OK {
+                return Some(watch::ticket_reply(Ticket { node, number }).into());
+            }
+            drop(server.parked_watches.take(number));
+            replies
+        }
+        Some(Condition::Leads(shards)) => {
+            let cluster = server.cluster.as_deref()?;
+            let not_led = || Some(retry_later("this node does not lead all these shards"));
+            let Some((scope, terms)) = leadership(cluster, &shards) else { return not_led() };
+            let replies = run(CallState { scope: Some(Box::new(scope)), ..plain }).await.ok()?;
+            if leadership(cluster, &shards).is_none_or(|(_, now)| now != terms) {
+                return not_led();
+            }
+            replies
+        }
+    };
+    Some(response(replies))
+}
+
+/// The state of a call, with the watch that it continues.
+pub(crate) struct AcceptedCall {
+    state: CallState,
+    watch: Option<ParkedWatch>,
+}
+
+impl AcceptedCall {
+    /// `None` if that watch is lost.
+    pub fn of(parked: &ParkedWatches, state: CallState) -> Option<AcceptedCall> {
+        let watch = match state.resumed_watch {
+            Some(number) => Some(parked.take(number)?),
+            None => None,
+        };
+        Some(AcceptedCall { state, watch })
+    }
+
+    pub fn prepare(self, session: &mut Session) {
+        if let Some(scope) = self.state.scope {
+            session.client().flags().limit_to(*scope);
+        }
+        if let Some(watch) = self.watch {
+            watch.resume(session);
+        }
+        if let Some(number) = self.state.parking {
+            session.park_watch_as(number);
+        }
+    }
+}
+
+/// The response to the node that has forwarded the requests.
+fn response(PeerReplies { bytes, may_retry }: PeerReplies) -> Bytes {
+    match may_retry {
+        true => retry_later(&String::from_utf8_lossy(&bytes)),
+        false => bytes.into(),
+    }
+}
+
+fn unknown_user(user: &[u8]) -> Bytes {
+    let user = user.escape_ascii();
+    let error = format!(
+        "-NOPERM The node that leads the key's shard has no user '{user}': give all nodes the same users\r\n"
+    );
+    Bytes::from(error)
+}
+
+#[cfg(test)]
+mod tests {
+
+    use aryavarth_node::reason_to_retry;
+
+    use super::*;
+
+    #[test]
+    fn only_the_leader_decides_whether_requests_are_sent_again() {
+        let error = "-TRYAGAIN Leadership changed; nothing was written\r\n";
+        let answer = |may_retry| response(PeerReplies { bytes: error.into(), may_retry });
+        assert_eq!(reason_to_retry(&answer(true)).as_deref(), Some(error));
+        assert_eq!(answer(false), error, "a script has returned it");
+    }
+}

@@ -1,0 +1,199 @@
+//! Forwards requests to the leader of their shard, for clients that do not know clusters.
+//!
+//! ```text
+//!  requests ─▶ the known leader ─┬─ replies ─────▶ the client
+//!                 ▲              ├─ retry later ─▶ they had no effect: retry at the new leader
+//!                 ├──────────────┤
+//!                 └── unreachable┤
+//!                                └─ no answer ─▶ a read: retry; a write: its outcome is unknown
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_connections::net::PeerReplies;
+use aryavarth_node::{CLIENT_REQUESTS, Member, NodeError, reason_to_retry};
+use aryavarth_replication::{Error, Timeout};
+use aryavarth_resp::Protocol;
+use aryavarth_topology::{Database, NodeId, ShardId};
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::answer::answer_peer_requests;
+use super::peer_replies;
+use super::replies::{last_reply, with_reason};
+use super::requests::{ForwardedRequests, Harm, RECALL, encode};
+use crate::server::Server;
+
+/// How long to look for a leader.
+pub(super) const LEADER_TIMEOUT: Timeout = Timeout::from_secs(3);
+/// How long the leader may take to answer.
+pub(super) const ANSWER_TIMEOUT: Timeout = Timeout::from_secs(10);
+/// How long a leader may still take after another has replaced it, and how often that is checked.
+const FORMER_LEADER_TIMEOUT: Timeout = Timeout::from_secs(1);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Delay before the next attempt.
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(10);
+
+/// Forwards requests to the leader. Returns its replies, or an error that says what is known.
+pub(crate) async fn forward(
+    server: Arc<Server>,
+    shard: ShardId,
+    forwarded: ForwardedRequests,
+) -> Vec<u8> {
+    forward_within(server, shard, forwarded, ANSWER_TIMEOUT).await
+}
+
+/// As [`forward`], for a command that may wait until one of its keys is written. Drop the future if
+/// the client leaves: the leader then ends the wait.
+pub(crate) async fn forward_waiting(
+    server: Arc<Server>,
+    shard: ShardId,
+    forwarded: ForwardedRequests,
+) -> Vec<u8> {
+    // The connection to a leader that has failed ends by itself.
+    forward_within(server, shard, forwarded, Timeout::NEVER).await
+}
+
+async fn forward_within(
+    server: Arc<Server>,
+    shard: ShardId,
+    forwarded: ForwardedRequests,
+    longest: Timeout,
+) -> Vec<u8> {
+    let member = server.cluster.as_deref().and_then(|cluster| cluster.member());
+    let Some(member) = member.cloned() else {
+        return b"-CLUSTERDOWN This node belongs to no cluster yet: start it with --join, or use CLUSTER MEET\r\n".to_vec();
+    };
+    let body = Bytes::from(encode(&forwarded));
+    let mut deadline = Instant::now() + member.timing().of(LEADER_TIMEOUT);
+    let mut hint = None;
+    while Instant::now() < deadline {
+        if let Some(leader) = hint.take().or_else(|| member.leader_of(shard)) {
+            let asked = Instant::now();
+            let answer = tokio::select! {
+                biased;
+                answer = ask(&server, &member, leader, &body, longest) => answer,
+                () = await_successor(&member, shard, leader), if longest != Timeout::NEVER => {
+                    deadline += asked.elapsed();
+                    Answer::Missing
+                }
+            };
+            if longest == Timeout::NEVER {
+                // The command may have waited there for long.
+                deadline += asked.elapsed();
+            }
+            match answer {
+                Answer::Replies(replies) => match last_reply(&replies, forwarded.skipped) {
+                    Some(reply) => return with_reason(reply, &replies, forwarded.skipped),
+                    // The leader was stopped in the middle of a transaction.
+                    None if forwarded.harm == Harm::Twice => return UNANSWERED.to_vec(),
+                    None => {}
+                },
+                Answer::Retry(_) if server.data.shutdown().is_closing() => {
+                    return PeerReplies::unread().bytes;
+                }
+                Answer::Retry(why) => hint = named(&member, &why),
+                Answer::Missing if forwarded.harm == Harm::Twice => return UNANSWERED.to_vec(),
+                Answer::Missing | Answer::NotReached => {}
+            }
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    b"-CLUSTERDOWN No leader of the key's shard answers\r\n".to_vec()
+}
+
+/// Ends some time after a shard has got another leader. A frozen leader keeps its connections open.
+async fn await_successor(member: &Member, shard: ShardId, leader: NodeId) {
+    // This node may not know yet that `leader` leads.
+    let (earlier, mut unreplaced) = (member.leader_of(shard), Instant::now());
+    while unreplaced.elapsed() < member.timing().of(FORMER_LEADER_TIMEOUT) {
+        tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
+        if member.leader_of(shard).is_none_or(|known| known == leader || Some(known) == earlier) {
+            unreplaced = Instant::now();
+        }
+    }
+}
+
+/// Sends requests of this node itself to another node. Returns whether it has answered.
+pub(super) async fn send_own(member: &Member, node: NodeId, requests: Vec<u8>) -> bool {
+    let own = ForwardedRequests::of_node(Database::FIRST, Harm::Twice, requests);
+    member.pass_on(node, Bytes::from(encode(&own)), ANSWER_TIMEOUT).await.is_ok()
+}
+
+/// Asks a node to end the waits of the commands that this node has forwarded. Each gets its reply,
+/// whereas a dropped request could lose an element that was just popped.
+pub(crate) async fn recall_waiting(member: &Member, node: NodeId) {
+    // The caller repeats it.
+    let _ =
+        member.pass_on(node, [&[CLIENT_REQUESTS], RECALL].concat().into(), ANSWER_TIMEOUT).await;
+}
+
+/// Sends a user's read without keys to a node of the cluster. `None` if the node does not answer it.
+pub(crate) async fn read_at_node(
+    server: Arc<Server>,
+    node: NodeId,
+    (user, database): (Box<[u8]>, Database),
+    requests: Vec<u8>,
+) -> Option<Bytes> {
+    let member = server.cluster.as_deref()?.member()?;
+    member.topology()?.nodes().find(|known| known.id == node)?;
+    let read = ForwardedRequests::of_client(&user, Protocol::Two, database, Harm::None, requests);
+    match ask(&server, member, node, &encode(&read).into(), ANSWER_TIMEOUT).await {
+        Answer::Replies(replies) => Some(replies),
+        Answer::Retry(_) | Answer::Missing | Answer::NotReached => None,
+    }
+}
+
+const UNANSWERED: &[u8] =
+    b"-UNKNOWN Outcome unknown: the leader of the key's shard did not answer; read \
+                            before doing it again\r\n";
+
+/// The answer of a leader.
+pub(super) enum Answer {
+    Replies(Bytes),
+    /// The requests had no effect, for this reason: another node leads the shard, or none for now.
+    /// Only the leader knows that. The text of a reply does not say it, as a script can return any
+    /// error after it has written.
+    Retry(String),
+    /// No answer: the leader may have executed the requests.
+    Missing,
+    /// The leader never received them.
+    NotReached,
+}
+
+pub(super) async fn ask(
+    server: &Arc<Server>,
+    member: &Arc<Member>,
+    leader: NodeId,
+    body: &Bytes,
+    longest: Timeout,
+) -> Answer {
+    let replies = if leader == member.id() {
+        Ok(answer_peer_requests(server, leader, &body[1..]).await)
+    } else {
+        member
+            .pass_on(leader, body.clone(), longest)
+            .await
+            .map(|it| peer_replies::count(server.data.memory(), it))
+    };
+    match replies {
+        Ok(replies) if !replies.is_empty() => match reason_to_retry(&replies) {
+            Some(why) => Answer::Retry(why),
+            None => Answer::Replies(replies),
+        },
+        Err(NodeError::Replication(Error::Unreachable { .. })) => Answer::NotReached,
+        _ => Answer::Missing,
+    }
+}
+
+/// The node that a `MOVED` among the replies names.
+fn named(member: &Member, replies: &str) -> Option<NodeId> {
+    let moved = replies.lines().find_map(|line| line.strip_prefix("-MOVED "))?;
+    let address = moved.split_once(' ')?.1;
+    let topology = member.topology()?;
+    topology
+        .nodes()
+        .find(|node| format!("{}:{}", node.client.host(), node.client.port()) == address)
+        .map(|node| node.id)
+}

@@ -1,0 +1,62 @@
+//! Combines the replies of all leaders. Each function returns `None` if one of them is malformed.
+
+use std::collections::BTreeMap;
+
+use aryavarth_client::Info;
+use aryavarth_keyspace::random::random;
+use aryavarth_resp::{Protocol, Reply};
+
+use super::PartReply;
+use crate::proxy::replies::{after_line, number};
+
+pub(super) fn sum(parts: &[PartReply], _: Protocol) -> Option<Vec<u8>> {
+    Some(format!(":{}\r\n", total(parts, b':')?).into_bytes())
+}
+
+pub(super) fn lists(parts: &[PartReply], _: Protocol) -> Option<Vec<u8>> {
+    let header = format!("*{}\r\n", total(parts, b'*')?);
+    let elements = parts.iter().map(|part| after_line(&part.bytes));
+    let pieces: Option<Vec<_>> = [Some(header.as_bytes())].into_iter().chain(elements).collect();
+    Some(pieces?.concat())
+}
+
+fn total(parts: &[PartReply], tag: u8) -> Option<i64> {
+    parts.iter().map(|part| number(&part.bytes, tag)).sum()
+}
+
+/// One of the keys, with a chance in proportion to the slots of its leader.
+pub(super) fn draw(parts: &[PartReply], _: Protocol) -> Option<Vec<u8>> {
+    let has_key = |part: &&PartReply| number(&part.bytes, b'$').is_some_and(|length| length >= 0);
+    let mut chosen = parts.first()?;
+    let mut slots = 0;
+    for part in parts.iter().filter(has_key) {
+        slots += part.slots;
+        if random() % slots < part.slots {
+            chosen = part;
+        }
+    }
+    Some(chosen.bytes.to_vec())
+}
+
+/// Adds up the lines of `INFO keyspace`.
+pub(super) fn info(parts: &[PartReply], protocol: Protocol) -> Option<Vec<u8>> {
+    let mut databases: BTreeMap<u16, [u128; 3]> = BTreeMap::new();
+    for part in parts {
+        let lines = str::from_utf8(&part.bytes).ok()?.lines();
+        for (database, counts) in lines.filter_map(|it| it.strip_prefix("db")?.split_once(':')) {
+            let count = |name: &str| Info::part(counts, name)?.parse::<u128>().ok();
+            let [keys, expiring, time] = databases.entry(database.parse().ok()?).or_default();
+            *keys += count("keys")?;
+            *expiring += count("expires")?;
+            *time += count("expires")? * count("avg_ttl")?;
+        }
+    }
+    let mut text = "# Keyspace\r\n".to_owned();
+    for (database, [keys, expiring, time]) in databases {
+        let average = time.checked_div(expiring).unwrap_or(0);
+        text += &format!("db{database}:keys={keys},expires={expiring},avg_ttl={average}\r\n");
+    }
+    let mut bytes = Vec::new();
+    Reply::new(&mut bytes, protocol).verbatim(&text);
+    Some(bytes)
+}

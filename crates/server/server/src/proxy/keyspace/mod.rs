@@ -1,0 +1,257 @@
+//! Runs a command about all keys at the leaders of all shards, for a client without cluster support.
+//!
+//! ```text
+//!  shards, by known leader ─▶ each leader answers for exactly its shards ─▶ the replies are combined
+//!            ▲                              │ it has not led them all the time
+//!            └──────────────────────────────┘
+//! ```
+//!
+//! # Invariant
+//! - A reply covers each slot once. Otherwise the client gets an error.
+
+mod combine;
+mod scan;
+pub(super) mod shards;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use aryavarth_keyspace::Sender;
+use aryavarth_keyspace::error::{CommandError, LONG_REPLY};
+use aryavarth_node::Member;
+use aryavarth_replication::Timeout;
+use aryavarth_resp::{OwnedRequest, Reply, cmd};
+use aryavarth_topology::{Database, NodeId};
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::Instant;
+
+pub(crate) use self::scan::is_cursor_of_cluster;
+use self::shards::NamedShard;
+use super::client::{Answer, LEADER_TIMEOUT, RETRY_DELAY, ask};
+use super::requests::{Condition, ForwardedRequests, Harm, encode};
+use crate::server::Server;
+
+/// Consecutive checks in which a node must have lost a shard before its answer is not awaited.
+const DEPOSED_CHECKS: u32 = 10;
+
+const INCOMPLETE: CommandError =
+    CommandError::text("CLUSTERDOWN The command needs all shards, and a leader does not answer");
+const MALFORMED: CommandError = CommandError::text("ERR another node has sent a malformed reply");
+
+/// A command that covers all shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyspaceCommand {
+    Count,
+    /// `INFO keyspace`
+    Info,
+    Keys,
+    Scan,
+    Random,
+    Flush,
+}
+
+/// The reply of one leader.
+struct PartReply {
+    /// The number of slots that it covers.
+    slots: u64,
+    bytes: Bytes,
+}
+
+/// A client's command on its way to all leaders.
+pub(crate) struct KeyspaceRequest {
+    server: Arc<Server>,
+    member: Arc<Member>,
+    forwarded: ForwardedRequests,
+    /// Set after the first failed attempt since the last progress.
+    deadline: Option<Instant>,
+}
+
+impl KeyspaceRequest {
+    /// Returns the reply for the client. `forwarded` has the same `words`.
+    pub async fn run(
+        server: Arc<Server>,
+        command: KeyspaceCommand,
+        words: OwnedRequest,
+        forwarded: ForwardedRequests,
+    ) -> Vec<u8> {
+        let protocol = forwarded.protocol;
+        let outcome = match server.cluster.as_deref().and_then(|it| it.member()).cloned() {
+            Some(member) => {
+                let mut request = KeyspaceRequest { server, member, forwarded, deadline: None };
+                request.answer(command, &words).await
+            }
+            None => Err(INCOMPLETE),
+        };
+        outcome.unwrap_or_else(|error| {
+            let mut bytes = Vec::new();
+            Reply::new(&mut bytes, protocol).error(&error.to_string());
+            bytes
+        })
+    }
+
+    async fn answer(
+        &mut self,
+        command: KeyspaceCommand,
+        words: &OwnedRequest,
+    ) -> Result<Vec<u8>, CommandError> {
+        let combine = match command {
+            KeyspaceCommand::Scan => return self.scan(words.args()).await,
+            KeyspaceCommand::Flush => return self.flush().await,
+            KeyspaceCommand::Count => combine::sum,
+            KeyspaceCommand::Info => combine::info,
+            KeyspaceCommand::Keys => combine::lists,
+            KeyspaceCommand::Random => combine::draw,
+        };
+        let parts = self.ask_all(self.forwarded.clone(), Harm::None).await?;
+        let protocol = self.forwarded.protocol;
+        // The keys may have many megabytes, and this thread also serves Raft.
+        let combined = aryavarth_replication::blocking(move || combine(&parts, protocol)).await;
+        combined.ok().flatten().ok_or(MALFORMED)
+    }
+
+    /// Removes nothing unless all shards have a leader at the start.
+    async fn flush(&mut self) -> Result<Vec<u8>, CommandError> {
+        let probe = ForwardedRequests::of_node(Database::FIRST, Harm::None, cmd("PING").packed());
+        self.ask_all(probe, Harm::None).await?;
+        self.ask_all(self.forwarded.clone(), Harm::Twice).await?;
+        Ok(b"+OK\r\n".to_vec())
+    }
+
+    /// Sends requests to leaders until each slot has had them.
+    async fn ask_all(
+        &mut self,
+        requests: ForwardedRequests,
+        harm: Harm,
+    ) -> Result<Vec<PartReply>, CommandError> {
+        let server = Arc::clone(&self.server);
+        let mut charge = server.data.charge(Sender::Client);
+        let mut done: Vec<NamedShard> = Vec::new();
+        let mut parts = Vec::new();
+        let mut may_have_run = false;
+        loop {
+            let leaders = self.leaders(&done)?;
+            if leaders.is_empty() {
+                return Ok(parts);
+            }
+            let answered = parts.len();
+            let mut failure = None;
+            let mut asked = FuturesUnordered::new();
+            for (leader, shards) in leaders {
+                let answer = self.ask_leader(leader, shards.clone(), requests.clone());
+                asked.push(async move { (answer.await, shards) });
+            }
+            // Waits for all answers, so that no removal follows the reply to the client.
+            while let Some((answer, shards)) = asked.next().await {
+                match answer {
+                    Answer::Replies(bytes) if bytes.starts_with(b"-") => {
+                        may_have_run |= bytes.starts_with(b"-UNKNOWN ");
+                        failure = Some(error_of(&bytes));
+                    }
+                    Answer::Replies(bytes) if !charge.take(bytes.len()) => {
+                        may_have_run = true;
+                        failure = Some(LONG_REPLY);
+                    }
+                    Answer::Replies(bytes) => {
+                        may_have_run = true;
+                        let slots = shards.iter().map(NamedShard::slot_count).sum();
+                        parts.push(PartReply { slots, bytes });
+                        done.extend(shards);
+                    }
+                    // It may still run, and would remove keys that are written after a retry.
+                    Answer::Missing if harm == Harm::Twice => {
+                        may_have_run = true;
+                        failure = Some(INCOMPLETE);
+                    }
+                    Answer::Retry(_) => may_have_run = true,
+                    Answer::Missing | Answer::NotReached => {}
+                }
+            }
+            drop(asked);
+            done.sort_unstable();
+            if parts.len() > answered {
+                self.deadline = None;
+            } else if failure.is_none() {
+                failure = self.pause().await.err();
+            }
+            match failure {
+                Some(error) if harm == Harm::Twice && may_have_run => {
+                    let text = format!("UNKNOWN Outcome unknown: some keys may remain: {error}");
+                    return Err(CommandError::new(text));
+                }
+                Some(error) => return Err(error),
+                None => {}
+            }
+        }
+    }
+
+    /// The shards by their known leader, without those whose slots are in `done`, which is sorted.
+    fn leaders(
+        &self,
+        done: &[NamedShard],
+    ) -> Result<BTreeMap<Option<NodeId>, Vec<NamedShard>>, CommandError> {
+        let cluster = self.server.cluster.as_deref().ok_or(INCOMPLETE)?;
+        let map = cluster.shards.slots().map().ok_or(INCOMPLETE)?;
+        let view = cluster.views.newest();
+        let mut leaders: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for named in NamedShard::all(map).filter(|it| !it.is_within(done)) {
+            leaders.entry(view.leaders.get(&named.id()).copied()).or_default().push(named);
+        }
+        Ok(leaders)
+    }
+
+    async fn ask_leader(
+        &self,
+        leader: Option<NodeId>,
+        shards: Vec<NamedShard>,
+        requests: ForwardedRequests,
+    ) -> Answer {
+        let Some(leader) = leader else { return Answer::NotReached };
+        let body = encode(&requests.under(Condition::Leads(shards.clone()))).into();
+        // The time depends on the number of keys.
+        let answer = tokio::select! {
+            biased;
+            answer = ask(&self.server, &self.member, leader, &body, Timeout::NEVER) => answer,
+            () = self.await_deposed(leader, &shards) => Answer::Missing,
+        };
+        match answer {
+            // No script writes these replies, so their text is reliable.
+            Answer::Replies(bytes) if bytes.starts_with(b"-TRYAGAIN ") => {
+                Answer::Retry(String::new())
+            }
+            answer => answer,
+        }
+    }
+
+    /// Ends a while after `leader` has lost one of these shards, as a frozen node does.
+    async fn await_deposed(&self, leader: NodeId, shards: &[NamedShard]) {
+        let Some(cluster) = self.server.cluster.as_deref() else { return };
+        let leads = || {
+            let view = cluster.views.newest();
+            let mut ids = shards.iter().map(NamedShard::id);
+            ids.all(|id| view.leaders.get(&id) == Some(&leader) && view.may_be_led(id))
+        };
+        let interval = self.member.timing().of(LEADER_TIMEOUT) / DEPOSED_CHECKS;
+        let mut failed = 0;
+        while failed < DEPOSED_CHECKS {
+            tokio::time::sleep(interval).await;
+            failed = if leads() { 0 } else { failed + 1 };
+        }
+    }
+
+    /// Waits before another attempt, or fails if there were enough.
+    async fn pause(&mut self) -> Result<(), CommandError> {
+        let timeout = self.member.timing().of(LEADER_TIMEOUT);
+        let deadline = *self.deadline.get_or_insert(Instant::now() + timeout);
+        if Instant::now() >= deadline || self.server.data.shutdown().is_closing() {
+            return Err(INCOMPLETE);
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+        Ok(())
+    }
+}
+
+fn error_of(reply: &[u8]) -> CommandError {
+    CommandError::new(String::from_utf8_lossy(reply[1..].trim_ascii_end()).into_owned())
+}

@@ -1,0 +1,95 @@
+//! `SCAN` of a whole cluster: one leader after the other. Any node can continue a scan.
+//!
+//! ```text
+//!  cursor, 53 bits:  [1][mark, 16 bits][position in the leader's store, 36 bits]
+//!  mark = hash of all shards and their leaders + number of leaders that are done
+//! ```
+//!
+//! A position is valid only in one store. If a leader changes, the mark no longer fits, and the scan
+//! begins again: it may return a key twice, but must not leave one out.
+
+use std::collections::BTreeMap;
+
+use aryavarth_keyspace::error::CommandError;
+use aryavarth_keyspace::handles::all_keys::POSITION_BITS;
+use aryavarth_resp::{Args, Command};
+use aryavarth_topology::NodeId;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::shards::NamedShard;
+use super::{INCOMPLETE, KeyspaceRequest, MALFORMED, error_of};
+use crate::proxy::client::Answer;
+use crate::proxy::replies::after_line;
+
+/// The bit that no cursor of a single node has.
+const OF_CLUSTER: u64 = 1 << (POSITION_BITS + u16::BITS);
+
+/// Whether a cursor continues a scan of the whole cluster. `None` if it continues no scan.
+pub(crate) fn is_cursor_of_cluster(word: &[u8]) -> Option<bool> {
+    parse(word).filter(|cursor| cursor >> POSITION_BITS != 0).map(|cursor| cursor >= OF_CLUSTER)
+}
+
+fn parse(word: &[u8]) -> Option<u64> {
+    str::from_utf8(word).ok()?.parse().ok()
+}
+
+impl KeyspaceRequest {
+    pub(super) async fn scan(&mut self, args: Args<'_>) -> Result<Vec<u8>, CommandError> {
+        let cursor = parse(&args[1]).ok_or(CommandError::text("ERR invalid cursor"))?;
+        loop {
+            let leaders = self.leaders(&[])?;
+            let marks = Marks::of(&leaders);
+            let (done, position) = marks.locate(cursor);
+            let (leader, shards) = leaders.into_iter().nth(done.into()).ok_or(INCOMPLETE)?;
+            let start = Command::from_iter([&args[0]]).number(position);
+            let request = args.iter().skip(2).fold(start, Command::arg).packed();
+            match self.ask_leader(leader, shards, self.forwarded.with_requests(request)).await {
+                Answer::Replies(bytes) if bytes.starts_with(b"-") => return Err(error_of(&bytes)),
+                Answer::Replies(bytes) => {
+                    let (position, keys) = page(&bytes).ok_or(MALFORMED)?;
+                    let next = marks.cursor(done, position).to_string();
+                    let header = format!("*2\r\n${}\r\n{next}\r\n", next.len());
+                    return Ok([header.as_bytes(), keys].concat());
+                }
+                Answer::Retry(_) | Answer::Missing | Answer::NotReached => self.pause().await?,
+            }
+        }
+    }
+}
+
+/// The next position in a leader's reply, and its list of keys.
+fn page(reply: &[u8]) -> Option<(u64, &[u8])> {
+    let rest = after_line(after_line(reply)?)?;
+    Some((parse(rest.split(|byte| *byte == b'\r').next()?)?, after_line(rest)?))
+}
+
+/// The marks that are valid with the present leaders.
+struct Marks {
+    first: u16,
+    leaders: u16,
+}
+
+impl Marks {
+    fn of(leaders: &BTreeMap<Option<NodeId>, Vec<NamedShard>>) -> Marks {
+        let mut bytes = Vec::new();
+        for (leader, shards) in leaders {
+            bytes.extend(leader.map_or(0, |node| node.0).to_le_bytes());
+            bytes.extend(shards.iter().flat_map(NamedShard::encode));
+        }
+        Marks { first: xxh3_64(&bytes) as u16, leaders: leaders.len() as u16 }
+    }
+
+    /// The number of leaders that are done, and the position at the next one.
+    fn locate(&self, cursor: u64) -> (u16, u64) {
+        let done = ((cursor >> POSITION_BITS) as u16).wrapping_sub(self.first);
+        let is_valid = cursor >= OF_CLUSTER && done < self.leaders;
+        if is_valid { (done, cursor % (1 << POSITION_BITS)) } else { (0, 0) }
+    }
+
+    /// The cursor after a page. Position 0 ends the keys of a leader.
+    fn cursor(&self, done: u16, position: u64) -> u64 {
+        let done = done + u16::from(position == 0);
+        let mark = u64::from(self.first.wrapping_add(done));
+        if done == self.leaders { 0 } else { OF_CLUSTER | (mark << POSITION_BITS) | position }
+    }
+}

@@ -1,0 +1,64 @@
+//! The shards for which a node must answer, and the check that it leads them.
+
+use aryavarth::Term;
+use aryavarth_keyspace::scope::Scope;
+use aryavarth_node::Clustered;
+use aryavarth_topology::{ShardId, ShardMap};
+
+/// A shard with its first and last slot, which a split changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct NamedShard {
+    first: u16,
+    last: u16,
+    id: ShardId,
+}
+
+impl NamedShard {
+    /// The length of the encoding, in bytes.
+    pub const LENGTH: usize = 6;
+
+    pub fn all(map: ShardMap) -> impl Iterator<Item = NamedShard> {
+        map.shards().filter_map(move |id| {
+            let (first, last) = map.slots_of(id)?.into_inner();
+            Some(NamedShard { first, last, id })
+        })
+    }
+
+    pub fn id(&self) -> ShardId {
+        self.id
+    }
+
+    pub fn slot_count(&self) -> u64 {
+        u64::from(self.last - self.first) + 1
+    }
+
+    /// Whether one of the `sorted` shards has its slots: this one, or its parent before a split.
+    pub fn is_within(&self, sorted: &[NamedShard]) -> bool {
+        let earlier = &sorted[..sorted.partition_point(|it| it.first <= self.first)];
+        earlier.last().is_some_and(|it| self.last <= it.last)
+    }
+
+    pub fn encode(&self) -> impl Iterator<Item = u8> + use<> {
+        [self.id.0, self.first, self.last].into_iter().flat_map(u16::to_le_bytes)
+    }
+
+    pub fn decode(bytes: &[u8; NamedShard::LENGTH]) -> NamedShard {
+        let number = |at: usize| u16::from_le_bytes([bytes[at], bytes[at + 1]]);
+        NamedShard { id: ShardId(number(0)), first: number(2), last: number(4) }
+    }
+}
+
+/// The keys of these shards, and the terms in which this node leads them. `None` unless it leads
+/// all, with these slots. Equal terms at two times prove that no other node has led in between.
+pub(crate) fn leadership(cluster: &Clustered, shards: &[NamedShard]) -> Option<(Scope, Vec<Term>)> {
+    let map = cluster.shards.slots().map()?;
+    let known: Vec<NamedShard> = NamedShard::all(map).collect();
+    let term = |named: &NamedShard| {
+        known.binary_search(named).ok()?;
+        Some(cluster.shards.of(named.id).lease()?.term)
+    };
+    let terms = shards.iter().map(term).collect::<Option<_>>()?;
+    let scope =
+        Scope::of_shards(map, |id| shards.binary_search_by_key(&id, NamedShard::id).is_ok());
+    Some((scope, terms))
+}

@@ -1,0 +1,80 @@
+//! Messages on their way to other nodes.
+//!
+//! ```text
+//!  PUBLISH ─▶ a queue for each node ─ all that waits, as one request ─▶ the node ─▶ its subscribers
+//! ```
+//!
+//! A node gets the next request after it has answered the last one, so messages stay in order. What
+//! a node does not receive is lost.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use aryavarth_node::{Clustered, Member, tasks};
+use aryavarth_topology::NodeId;
+use parking_lot::Mutex;
+
+use super::client::send_own;
+
+/// Maximum bytes of messages that wait for a node. Further ones are lost.
+const MAX_WAITING: usize = 32 << 20;
+
+#[derive(Default)]
+pub struct Relay {
+    queues: Mutex<HashMap<NodeId, Queue>>,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// Requests that were not sent yet.
+    waiting: Vec<u8>,
+    /// Whether a task sends the requests of this queue.
+    is_served: bool,
+    /// Whether messages were lost since the queue was last empty.
+    has_lost: bool,
+}
+
+impl Relay {
+    /// Sends a request to all other nodes.
+    pub fn send(self: &Arc<Self>, cluster: &Clustered, request: &[u8]) {
+        let Some(member) = cluster.member() else { return };
+        let Some(topology) = member.topology() else { return };
+        let mut queues = self.queues.lock();
+        for node in topology.nodes().map(|node| node.id).filter(|node| *node != member.id()) {
+            let queue = queues.entry(node).or_default();
+            let has_room = queue.waiting.len() + request.len() <= MAX_WAITING;
+            if !has_room && !queue.waiting.is_empty() {
+                if !std::mem::replace(&mut queue.has_lost, true) {
+                    tracing::warn!(%node, "messages lost: the node does not take them in time");
+                }
+                continue;
+            }
+            queue.waiting.extend_from_slice(request);
+            if !std::mem::replace(&mut queue.is_served, true) {
+                let serve = serve(Arc::clone(self), Arc::clone(member), node);
+                tasks::begin(&cluster.runtime, serve);
+            }
+        }
+    }
+
+    /// The waiting requests for a node. With `None`, the caller must not serve the queue any
+    /// longer.
+    fn take(&self, node: NodeId) -> Option<Vec<u8>> {
+        let mut queues = self.queues.lock();
+        let queue = queues.get_mut(&node)?;
+        if queue.waiting.is_empty() {
+            // A node that comes back begins with an empty queue.
+            queues.remove(&node);
+            return None;
+        }
+        Some(std::mem::take(&mut queue.waiting))
+    }
+}
+
+async fn serve(relay: Arc<Relay>, member: Arc<Member>, node: NodeId) {
+    while let Some(requests) = relay.take(node) {
+        if !send_own(&member, node, requests).await {
+            tracing::debug!(%node, "messages lost: the node does not answer");
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Sends requests of this node to the leaders of the shards, and repeats those that had no effect.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_node::Clustered;
+use aryavarth_resp::{Command, ReplyDecoder, Value};
+use aryavarth_topology::{Database, ShardSlots};
+use tokio::task::JoinSet;
+
+use crate::proxy::{ForwardedRequests, Harm, forward_waiting};
+use crate::rdb_files::first_error;
+use crate::server::Server;
+
+/// How long requests are sent again while none succeeds.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// How long replies are awaited after the duty has ended. The next writer waits longer before it begins.
+const LAST_WAIT: Duration = Duration::from_millis(500);
+
+/// The permission of this node to write to all shards. At most one node holds it at a time.
+pub(crate) trait Duty {
+    /// # Errors
+    /// Why this node may not write now.
+    fn check(&self) -> Result<(), String>;
+
+    /// Whether this node should stop trying.
+    fn has_ended(&self) -> bool;
+}
+
+pub(crate) struct Leaders<'s> {
+    server: &'s Arc<Server>,
+    pub(super) cluster: &'s Clustered,
+    duty: Box<dyn Duty + 's>,
+}
+
+impl<'s> Leaders<'s> {
+    /// `None` unless the server is a node of a sharded cluster.
+    pub fn of(server: &'s Arc<Server>, duty: impl Duty + 's) -> Option<Leaders<'s>> {
+        let cluster = server.cluster.as_deref().filter(|_| server.data.is_sharded())?;
+        Some(Leaders { server, cluster, duty: Box::new(duty) })
+    }
+
+    /// Sends `command` to each leader, with its [`ShardSlots`] as further words, until each slot has had it.
+    ///
+    /// # Errors
+    /// The last refusal, if the duty ends or no leader accepts the command for a while.
+    pub fn send_to_each(&self, command: &Command, database: Database) -> io::Result<()> {
+        let (mut done, mut deadline) = (Vec::new(), clock::monotonic() + TIMEOUT);
+        loop {
+            let replies = self.ask_others(command, database, &done, Harm::Twice)?;
+            if replies.is_empty() {
+                return Ok(());
+            }
+            for (shards, reply) in replies {
+                match first_error(&reply) {
+                    Some(why) => self.pause(deadline, why)?,
+                    None => {
+                        done.extend(shards);
+                        deadline = clock::monotonic() + TIMEOUT;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Sends a read to each leader once, as [`send_to_each`](Leaders::send_to_each) does. Returns their replies.
+    pub fn ask_each_once(&self, command: &Command, database: Database) -> io::Result<Vec<Value>> {
+        let replies = self.ask_others(command, database, &[], Harm::None)?;
+        Ok(replies.into_iter().map(|(_, reply)| reply).collect())
+    }
+
+    /// Asks the leaders of the shards that are not `done`. Returns the shards of each, with its reply.
+    fn ask_others(
+        &self,
+        command: &Command,
+        database: Database,
+        done: &[ShardSlots],
+        harm: Harm,
+    ) -> io::Result<Vec<(Vec<ShardSlots>, Value)>> {
+        let (view, map) = (self.cluster.views.newest(), self.cluster.shards.slots().map());
+        let map = map.ok_or_else(|| io::Error::other("the shards are not known yet"))?;
+        let mut by_leader: BTreeMap<_, Vec<ShardSlots>> = BTreeMap::new();
+        for shard in ShardSlots::all(map).filter(|it| !done.contains(it)) {
+            by_leader.entry(view.leaders.get(&shard.shard)).or_default().push(shard);
+        }
+        if by_leader.is_empty() {
+            return Ok(Vec::new());
+        }
+        let requests = by_leader.values().map(|shards| {
+            let request = shards.iter().fold(command.clone(), |it, of| it.arg(of.to_string()));
+            let requests = ForwardedRequests::of_node(database, harm, request.packed());
+            forward_waiting(Arc::clone(self.server), shards[0].shard, requests)
+        });
+        let replies = self.ask(requests)?;
+        Ok(by_leader.into_values().zip(replies).collect())
+    }
+
+    /// Sends all requests at once, and returns their replies in order.
+    pub(super) fn ask<F: Future<Output = Vec<u8>> + Send + 'static>(
+        &self,
+        requests: impl Iterator<Item = F>,
+    ) -> io::Result<Vec<Value>> {
+        let deadline = clock::monotonic() + TIMEOUT;
+        while let Err(why) = self.duty.check() {
+            self.pause(deadline, why)?;
+        }
+        let mut tasks = JoinSet::new();
+        for (number, request) in requests.enumerate() {
+            tasks.spawn_on(async move { (number, request.await) }, &self.cluster.runtime);
+        }
+        let mut replies = vec![Value::Null; tasks.len()];
+        let mut last_chance = None;
+        while !tasks.is_empty() {
+            let next = async { tokio::time::timeout(RETRY_DELAY, tasks.join_next()).await };
+            if let Ok(Some(joined)) = self.cluster.runtime.block_on(next) {
+                let (number, bytes) = joined.map_err(io::Error::other)?;
+                // Another thread has allocated them. Freeing them must not hide the decoded copy.
+                aryavarth_base::heap::adopt(bytes.capacity());
+                replies[number] = ReplyDecoder::default().read(&mut &bytes[..])?;
+            } else if self.duty.has_ended()
+                && *last_chance.get_or_insert(clock::monotonic() + LAST_WAIT) < clock::monotonic()
+            {
+                return Err(io::Error::other(
+                    "this node has stopped waiting for the other leaders",
+                ));
+            }
+        }
+        Ok(replies)
+    }
+
+    /// Waits before another attempt. Fails with `why` if there is to be none.
+    pub(super) fn pause(&self, deadline: Duration, why: String) -> io::Result<()> {
+        std::thread::sleep(RETRY_DELAY);
+        match self.duty.has_ended() || clock::monotonic() >= deadline {
+            true => Err(io::Error::other(why)),
+            false => Ok(()),
+        }
+    }
+}

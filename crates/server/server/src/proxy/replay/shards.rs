@@ -1,0 +1,227 @@
+//! Applies the commands of a Redis to a sharded cluster: sends each one to the leader of its keys' shard.
+//!
+//! The commands for one shard and one database go as transactions of up to [`MAX_COMMANDS`]. So they have
+//! their effect as a whole or not at all, and can be sent again after a change of leadership or a split.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use aryavarth_base::clock;
+use aryavarth_resp::{Args, Value, cmd};
+use aryavarth_topology::{Database, ShardId, Slot};
+use aryavarth_write_path::Commands;
+
+use super::leaders::{Leaders, TIMEOUT};
+use crate::proxy::{ForwardedRequests, Harm, forward};
+use crate::rdb_files::{
+    Destination, OwnConnection, Refused, cause_of, connect_to_self, first_error,
+};
+use crate::server::Server;
+
+/// Maximum number of commands in a transaction, and of their bytes. A longer command is sent alone.
+const MAX_COMMANDS: usize = 1000;
+const MAX_BYTES: usize = 256 << 10;
+/// Codes of errors that another attempt may avoid. The commands had no effect.
+const PASSING: [&str; 4] = ["CLUSTERDOWN", "TRYAGAIN", "MOVED", "CROSSSLOT"];
+
+pub(super) struct Shards<'s> {
+    server: &'s Arc<Server>,
+    leaders: Leaders<'s>,
+    /// For commands without keys, such as `FUNCTION LOAD`.
+    own: OwnConnection,
+    database: Database,
+    refused: Vec<Refused>,
+}
+
+/// A command with keys.
+struct Unit<'b> {
+    packed: Cow<'b, [u8]>,
+    database: Database,
+    /// The lowest and the highest slot of its keys. A shard has one range of slots.
+    slots: (Slot, Slot),
+    offset: u64,
+}
+
+impl Destination for Shards<'_> {
+    fn send(&mut self, batch: &[u8], offsets: Vec<u64>) -> io::Result<()> {
+        let (mut units, mut outcome, mut offsets) = (Vec::new(), Ok(()), offsets.into_iter());
+        Commands::each(batch, |words, packed| {
+            if outcome.is_ok() {
+                outcome = self.add(&mut units, words, packed, offsets.next().unwrap_or(0));
+            }
+        });
+        outcome.and_then(|()| self.apply(&mut units))
+    }
+
+    fn refusals(&mut self, _: usize) -> io::Result<Vec<Refused>> {
+        Ok(std::mem::take(&mut self.refused))
+    }
+}
+
+impl<'s> Shards<'s> {
+    /// # Errors
+    /// If there are too many open files.
+    pub fn open(
+        server: &'s Arc<Server>,
+        leaders: Leaders<'s>,
+        database: Database,
+    ) -> io::Result<Shards<'s>> {
+        let own = connect_to_self(&server.workers, database)?;
+        Ok(Shards { server, leaders, own, database, refused: Vec::new() })
+    }
+
+    /// Adds a command to `units`, or applies them and then the command.
+    fn add<'b>(
+        &mut self,
+        units: &mut Vec<Unit<'b>>,
+        words: Args<'_>,
+        packed: &'b [u8],
+        offset: u64,
+    ) -> io::Result<()> {
+        let (spec, database) = (self.server.acl.commands.of_request(words), self.database);
+        // The leaders trust this node, and cannot see that the command comes from a source.
+        if let Some(Err(error)) = spec.map(|spec| spec.check_replayable()) {
+            self.refused.push(Refused { offset, error });
+            return Ok(());
+        }
+        let slots = spec.into_iter().flat_map(|it| it.keys(&words)).map(|at| Slot::of(&words[at]));
+        let range = slots.fold(None, |range: Option<(Slot, Slot)>, slot| {
+            Some(range.map_or((slot, slot), |(low, high)| (low.min(slot), high.max(slot))))
+        });
+        let mut add_each = |name, step| {
+            for at in (1..words.len()).step_by(step) {
+                let part =
+                    words.iter().skip(at).take(step).fold(cmd(name), |it, word| it.arg(word));
+                let (packed, slot) = (Cow::Owned(part.packed()), Slot::of(&words[at]));
+                units.push(Unit { packed, database, slots: (slot, slot), offset });
+            }
+        };
+        match (spec.map_or("", |spec| spec.full_name), range) {
+            ("multi" | "exec" | "ping", _) => {}
+            ("select", _) => match number(words.get(1))
+                .and_then(|it| self.server.data.databases().find(it))
+            {
+                Some(database) => self.database = self.database.select(database),
+                None => return Err(io::Error::other("it uses a database that this cluster lacks")),
+            },
+            ("del" | "unlink", Some((low, high))) if low != high => add_each("DEL", 1),
+            ("mset" | "msetnx", Some((low, high))) if low != high => add_each("SET", 2),
+            (name, Some(slots)) => {
+                // The units of two databases are applied in any order.
+                let crosses_databases = matches!(name, "move" | "copy");
+                if crosses_databases {
+                    self.apply(units)?;
+                }
+                units.push(Unit { packed: Cow::Borrowed(packed), database, slots, offset });
+                if crosses_databases {
+                    self.apply(units)?;
+                }
+            }
+            (name @ ("flushall" | "flushdb"), None) => {
+                self.apply(units)?;
+                self.leaders.send_to_each(&cmd(name).arg("SHARDS"), database)?;
+            }
+            (_, None) => {
+                self.own.send(packed)?;
+                let error = first_error(&self.own.receive()?);
+                self.refused.extend(error.map(|error| Refused { offset, error }));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns when all units are applied or refused.
+    fn apply(&mut self, units: &mut Vec<Unit<'_>>) -> io::Result<()> {
+        let (mut deadline, mut most) = (clock::monotonic() + TIMEOUT, MAX_COMMANDS);
+        while !units.is_empty() {
+            let mut is_done = vec![false; units.len()];
+            let parts = self.next_parts(units, most, &mut is_done);
+            let requests = parts.iter().map(|((shard, database), numbers)| {
+                forward(Arc::clone(self.server), *shard, transaction(*database, numbers, units))
+            });
+            let replies = self.leaders.ask(requests)?;
+            let mut passing = None;
+            for (numbers, reply) in parts.values().zip(replies) {
+                if let Some(why) = passing_failure(&reply)? {
+                    passing = Some(why);
+                    continue;
+                }
+                if numbers.len() > 1 && matches!(reply, Value::Error(_)) {
+                    // Only one of the commands may be the cause.
+                    most = 1;
+                    continue;
+                }
+                let replies = match &reply {
+                    Value::Array(of_transaction) if numbers.len() > 1 => of_transaction.as_slice(),
+                    single => std::slice::from_ref(single),
+                };
+                self.refused.extend(numbers.iter().zip(replies).filter_map(|(number, reply)| {
+                    Some(Refused { offset: units[*number].offset, error: first_error(reply)? })
+                }));
+                numbers.iter().for_each(|number| is_done[*number] = true);
+                deadline = clock::monotonic() + TIMEOUT;
+            }
+            let mut is_done = is_done.into_iter();
+            units.retain(|_| is_done.next() == Some(false));
+            passing.map_or(Ok(()), |why| self.leaders.pause(deadline, why))?;
+        }
+        Ok(())
+    }
+
+    /// The numbers of the first units of each shard and database, `most` of each. Refuses those with keys in several shards.
+    fn next_parts(
+        &mut self,
+        units: &[Unit<'_>],
+        most: usize,
+        is_done: &mut [bool],
+    ) -> BTreeMap<(ShardId, Database), Vec<usize>> {
+        let slots = self.leaders.cluster.shards.slots();
+        let (mut parts, mut bytes) =
+            (BTreeMap::<_, Vec<usize>>::new(), BTreeMap::<_, usize>::new());
+        for (number, unit) in units.iter().enumerate() {
+            let shard = slots.owner_of(unit.slots.0);
+            if slots.owner_of(unit.slots.1) != shard {
+                let error =
+                    "ERR a command has keys in several shards, and needs a replicated server";
+                self.refused.push(Refused { offset: unit.offset, error: error.to_owned() });
+                is_done[number] = true;
+                continue;
+            }
+            let key = (shard, unit.database);
+            let (part, bytes) = (parts.entry(key).or_default(), bytes.entry(key).or_default());
+            *bytes += unit.packed.len();
+            if part.is_empty() || part.len() < most && *bytes <= MAX_BYTES {
+                part.push(number);
+            }
+        }
+        parts
+    }
+}
+
+fn number(word: Option<&[u8]>) -> Option<i64> {
+    str::from_utf8(word?).ok()?.parse().ok()
+}
+
+/// The requests that apply these units as a whole.
+fn transaction(database: Database, numbers: &[usize], units: &[Unit<'_>]) -> ForwardedRequests {
+    let own = |request| ForwardedRequests::of_node(database, Harm::Twice, request);
+    match numbers {
+        [only] => own(units[*only].packed.to_vec()),
+        _ => own(cmd("EXEC").packed()).after_queueing(numbers.iter().map(|at| &units[*at].packed)),
+    }
+}
+
+/// The error of requests that had no effect and may be sent again.
+///
+/// # Errors
+/// If their outcome is unknown.
+fn passing_failure(reply: &Value) -> io::Result<Option<String>> {
+    let Value::Error(error) = reply else { return Ok(None) };
+    let text = error.to_string();
+    match cause_of(&text) {
+        "UNKNOWN" => Err(io::Error::other(text)),
+        cause => Ok(PASSING.contains(&cause).then_some(text)),
+    }
+}

@@ -1,0 +1,47 @@
+//! The links of the leader: it accepts them from followers, and gives new tunnels to its workers.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use aryavarth_connections::net::tunnel::Link;
+use aryavarth_connections::net::{Message, WorkerHandle, Workers};
+use aryavarth_node::{Clustered, tasks};
+use aryavarth_replication::{Messages, Timing};
+
+use super::{Replicated, pipe, wake};
+
+/// Serves the link of a follower, and returns the messages for it. `None` unless this node leads.
+pub(crate) fn accept_link(
+    cluster: &Clustered,
+    replicated: &Replicated,
+    workers: &Workers,
+    incoming: Messages,
+) -> Option<Messages> {
+    replicated.leadership.term()?;
+    let counted = Arc::clone(&replicated.links);
+    let (link, workers) = (Arc::<Link>::default(), workers.all().to_vec());
+    let (outgoing, timing) = (pipe::outgoing(Arc::clone(&link)), cluster.timing);
+    tasks::begin(&cluster.runtime, async move {
+        serve(&link, incoming, &workers, timing).await;
+        wake(&workers, link.close());
+        drop(counted);
+    });
+    Some(outgoing)
+}
+
+/// Returns when the link has failed.
+async fn serve(
+    link: &Arc<Link>,
+    mut incoming: Messages,
+    workers: &[Arc<WorkerHandle>],
+    timing: Timing,
+) {
+    while let Some(received) = pipe::receive(link, &mut incoming, timing).await {
+        for (tunnel, session) in received.opened {
+            let Some(worker) = WorkerHandle::least_busy(workers) else { return };
+            worker.connections().fetch_add(1, Ordering::Relaxed);
+            worker.send(Message::Tunnel(tunnel, session));
+        }
+        wake(workers, received.ready);
+    }
+}

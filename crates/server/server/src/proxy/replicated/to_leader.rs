@@ -1,0 +1,131 @@
+//! The link of a follower to the leader. The first client that needs it opens it. It ends when its
+//! pipe fails, or when another node leads and the old leader has sent its last replies.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_connections::net::tunnel::Link;
+use aryavarth_connections::net::{WorkerHandle, Workers};
+use aryavarth_node::{Clustered, Member, tasks};
+use aryavarth_replication::Timeout;
+use aryavarth_topology::NodeId;
+use parking_lot::Mutex;
+
+use super::pipe::{self, LINK_TIMEOUT};
+use super::{Leadership, Replicated, wake};
+
+/// Delay before the next attempt to open a link.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// Interval between checks whether another node leads.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum time for a deposed leader to send its last replies.
+const LAST_REPLIES: Timeout = Timeout::from_secs(10);
+/// A deposed leader that was silent for so long has failed, and is not waited for.
+const SILENCE: Timeout = Timeout::from_secs(1);
+
+/// The newest link.
+#[derive(Default)]
+pub(crate) struct ToLeader(Mutex<Option<Arc<Carrier>>>);
+
+/// Moves the frames of one link.
+struct Carrier {
+    leader: NodeId,
+    link: Arc<Link>,
+    /// Whether the leader has accepted the link.
+    is_open: AtomicBool,
+    is_ending: AtomicBool,
+    /// By the monotonic clock.
+    last_message: Mutex<Duration>,
+}
+
+/// What the task of a [`Carrier`] needs of the server.
+struct Surroundings {
+    member: Arc<Member>,
+    leadership: Arc<Leadership>,
+    workers: Vec<Arc<WorkerHandle>>,
+}
+
+impl ToLeader {
+    /// The link to `leader`. `None` while it is being opened.
+    pub fn link(
+        &self,
+        cluster: &Clustered,
+        replicated: &Replicated,
+        workers: &Workers,
+        leader: NodeId,
+    ) -> Option<Arc<Link>> {
+        let mut newest = self.0.lock();
+        if let Some(known) =
+            newest.as_ref().filter(|it| it.leader == leader && !it.link.is_closed())
+            && !known.is_ending.load(Ordering::Acquire)
+        {
+            return known.is_open.load(Ordering::Acquire).then(|| Arc::clone(&known.link));
+        }
+        let surroundings = Surroundings {
+            member: Arc::clone(cluster.member()?),
+            leadership: Arc::clone(&replicated.leadership),
+            workers: workers.all().to_vec(),
+        };
+        let carrier = Carrier {
+            leader,
+            link: Arc::default(),
+            is_open: AtomicBool::new(false),
+            is_ending: AtomicBool::new(false),
+            last_message: Mutex::default(),
+        };
+        let carrier = Arc::clone(newest.insert(Arc::new(carrier)));
+        tasks::begin(&cluster.runtime, async move { carrier.run(&surroundings).await });
+        None
+    }
+}
+
+impl Carrier {
+    async fn run(&self, surroundings: &Surroundings) {
+        tokio::select! {
+            biased;
+            () = self.outlast_leader(surroundings) => {}
+            () = self.carry(surroundings) => {}
+        }
+        wake(&surroundings.workers, self.link.close());
+        surroundings.leadership.shards.route_changes().announce();
+    }
+
+    /// Returns when another node leads, and no further reply is expected.
+    async fn outlast_leader(&self, surroundings: &Surroundings) {
+        let Surroundings { member, leadership, .. } = surroundings;
+        let is_replaced = || {
+            leadership.term().is_some()
+                || leadership.other_leader().is_some_and(|leader| leader != self.leader)
+        };
+        while !is_replaced() {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+        let until = clock::monotonic() + member.timing().of(LAST_REPLIES);
+        let silence = member.timing().of(SILENCE);
+        let is_awaited = || clock::monotonic() < until.min(*self.last_message.lock() + silence);
+        // If the old leader leads again, new clients need a link that lasts.
+        self.is_ending.store(true, Ordering::Release);
+        while self.link.expects_bytes() && is_awaited() {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Returns when the link has failed.
+    async fn carry(&self, surroundings: &Surroundings) {
+        let outgoing = pipe::outgoing(Arc::clone(&self.link));
+        let opened = surroundings.member.open_pipe(self.leader, outgoing, LINK_TIMEOUT).await;
+        let Ok(mut incoming) = opened else { return tokio::time::sleep(RETRY_DELAY).await };
+        *self.last_message.lock() = clock::monotonic();
+        self.is_open.store(true, Ordering::Release);
+        surroundings.leadership.shards.route_changes().announce();
+        while let Some(received) =
+            pipe::receive(&self.link, &mut incoming, surroundings.member.timing()).await
+        {
+            *self.last_message.lock() = clock::monotonic();
+            wake(&surroundings.workers, received.ready);
+        }
+        tracing::warn!("link to node {} failed: its connections are closed", self.leader);
+    }
+}

@@ -1,0 +1,229 @@
+//! Requests that a node forwards, and their bytes between nodes.
+
+use aryavarth_node::CLIENT_REQUESTS;
+use aryavarth_resp::{Protocol, cmd};
+use aryavarth_topology::Database;
+
+use super::keyspace::shards::NamedShard;
+
+const HAS_USER: u8 = 1;
+const HAS_DATABASE: u8 = 2;
+const HAS_CONDITION: u8 = 4;
+/// The body for [`recall_waiting`]: a protocol, a flag of its own, and no requests.
+pub(super) const RECALL: &[u8] = &[2, 8];
+
+/// Whether a request may be sent twice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Harm {
+    /// The request only reads.
+    None,
+    /// The request may write.
+    Twice,
+}
+
+/// What the other node checks before it runs requests. Numbers are those of [tickets](super::watch).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Condition {
+    /// It leads these shards until the end, and answers for them alone. They are sorted.
+    Leads(Vec<NamedShard>),
+    /// For `WATCH`: it has this parked watch, if any, and parks the extended one.
+    Watches(Option<u64>),
+    /// For a transaction: it has this parked watch, whose keys must be unchanged.
+    Unchanged(u64),
+}
+
+impl Condition {
+    /// `[kind u8][length u16 LE][shards, or a number u64 LE, or nothing]`
+    fn encode(&self, body: &mut Vec<u8>) {
+        let (kind, bytes): (u8, Vec<u8>) = match self {
+            Condition::Leads(shards) => (0, shards.iter().flat_map(NamedShard::encode).collect()),
+            Condition::Watches(number) => {
+                (1, number.iter().flat_map(|it| it.to_le_bytes()).collect())
+            }
+            Condition::Unchanged(number) => (2, number.to_le_bytes().into()),
+        };
+        body.push(kind);
+        body.extend((bytes.len() as u16).to_le_bytes());
+        body.extend(bytes);
+    }
+
+    /// Reads a condition from the start of `rest`.
+    fn decode(rest: &mut &[u8]) -> Option<Condition> {
+        let (&[kind, low, high], after) = rest.split_first_chunk()?;
+        let (bytes, after) = after.split_at_checked(u16::from_le_bytes([low, high]).into())?;
+        *rest = after;
+        let number = bytes.try_into().ok().map(u64::from_le_bytes);
+        match kind {
+            0 => {
+                Some(Condition::Leads(bytes.as_chunks().0.iter().map(NamedShard::decode).collect()))
+            }
+            1 => Some(Condition::Watches(number)),
+            2 => number.map(Condition::Unchanged),
+            _ => None,
+        }
+    }
+}
+
+/// Requests of one sender, who gets the reply to the last one.
+#[derive(Clone, Debug)]
+pub(crate) struct ForwardedRequests {
+    /// In the bytes of the protocol.
+    requests: Vec<u8>,
+    pub(super) protocol: Protocol,
+    database: Database,
+    /// The user of the client; `None` for requests of this node itself.
+    user: Option<Box<[u8]>>,
+    pub(super) harm: Harm,
+    /// Lines of the replies to skip before the one for the sender.
+    pub(super) skipped: usize,
+    condition: Option<Condition>,
+}
+
+impl ForwardedRequests {
+    /// A request of this node itself, which has all permissions.
+    pub fn of_node(database: Database, harm: Harm, requests: Vec<u8>) -> Self {
+        ForwardedRequests {
+            requests,
+            protocol: Protocol::Two,
+            database,
+            user: None,
+            harm,
+            skipped: 0,
+            condition: None,
+        }
+    }
+
+    /// A request of a client. The other node checks the permissions of its user.
+    pub fn of_client(
+        user: &[u8],
+        protocol: Protocol,
+        database: Database,
+        harm: Harm,
+        requests: Vec<u8>,
+    ) -> Self {
+        ForwardedRequests {
+            requests,
+            protocol,
+            database,
+            user: Some(user.into()),
+            harm,
+            skipped: 0,
+            condition: None,
+        }
+    }
+
+    pub(super) fn under(self, condition: Condition) -> Self {
+        ForwardedRequests { condition: Some(condition), ..self }
+    }
+
+    /// Other requests of the same sender.
+    pub(super) fn with_requests(&self, requests: Vec<u8>) -> Self {
+        ForwardedRequests { requests, ..self.clone() }
+    }
+
+    /// Puts other requests first. The reply to each one must be a single line.
+    pub fn after(mut self, earlier: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
+        let last = std::mem::take(&mut self.requests);
+        for request in earlier {
+            self.requests.extend_from_slice(request.as_ref());
+            self.skipped += 1;
+        }
+        self.requests.extend_from_slice(&last);
+        self
+    }
+
+    /// Puts `MULTI` and the commands of a transaction before the request, which is `EXEC`.
+    pub fn after_queueing(self, commands: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
+        let mut all = self.after(commands);
+        all.requests.splice(..0, cmd("MULTI").packed());
+        all.skipped += 1;
+        all
+    }
+}
+
+/// Encodes requests for another node:
+///
+/// ```text
+/// [CLIENT_REQUESTS u8][protocol u8][flags u8][database u16 LE][length u32 LE][user][condition][requests ...]
+///                                             with flag 2      with flag 1          with flag 4
+/// ```
+///
+/// The node's own requests have no user, and those about database 0 name no database.
+pub(super) fn encode(forwarded: &ForwardedRequests) -> Vec<u8> {
+    let ForwardedRequests { database, user, condition, .. } = forwarded;
+    let has_database = *database != Database::FIRST;
+    let flags = u8::from(user.is_some()) * HAS_USER
+        + u8::from(has_database) * HAS_DATABASE
+        + u8::from(condition.is_some()) * HAS_CONDITION;
+    let protocol = forwarded.protocol.number();
+    let mut body = vec![CLIENT_REQUESTS, protocol.unsigned_abs() as u8, flags];
+    if has_database {
+        body.extend_from_slice(&database.0.to_le_bytes());
+    }
+    if let Some(user) = user {
+        body.extend_from_slice(&(user.len() as u32).to_le_bytes());
+        body.extend_from_slice(user);
+    }
+    condition.iter().for_each(|condition| condition.encode(&mut body));
+    body.extend_from_slice(&forwarded.requests);
+    body
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Received<'b> {
+    pub protocol: Protocol,
+    pub database: Database,
+    pub user: Option<&'b [u8]>,
+    pub condition: Option<Condition>,
+    pub requests: &'b [u8],
+}
+
+/// Decodes the output of [`encode`] without its first byte.
+pub(super) fn decode(body: &[u8]) -> Option<Received<'_>> {
+    let (&[version, flags], mut rest) = body.split_first_chunk()?;
+    let protocol = if version == 3 { Protocol::Three } else { Protocol::Two };
+    let (mut database, mut user) = (Database::FIRST, None);
+    if flags & HAS_DATABASE != 0 {
+        let (number, after) = rest.split_first_chunk()?;
+        (database, rest) = (Database(u16::from_le_bytes(*number)), after);
+    }
+    if flags & HAS_USER != 0 {
+        let (length, after) = rest.split_first_chunk()?;
+        let (name, after) = after.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        (user, rest) = (Some(name), after);
+    }
+    let condition = match flags & HAS_CONDITION {
+        0 => None,
+        _ => Some(Condition::decode(&mut rest)?),
+    };
+    Some(Received { protocol, database, user, condition, requests: rest })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_user_and_the_database_of_a_client_go_with_its_requests() {
+        let mut forwarded = ForwardedRequests {
+            requests: b"PING\r\n".to_vec(),
+            protocol: Protocol::Three,
+            database: Database::FIRST,
+            user: Some(b"ann"[..].into()),
+            harm: Harm::Twice,
+            skipped: 0,
+            condition: None,
+        };
+        let body = encode(&forwarded);
+        let received = |database, user| {
+            let (protocol, requests) = (Protocol::Three, &b"PING\r\n"[..]);
+            Some(Received { protocol, database, user, condition: None, requests })
+        };
+        assert_eq!(decode(&body[1..]), received(Database::FIRST, Some(b"ann")));
+        assert_eq!(decode(&body[1..9]), None, "the user's name is cut off");
+        forwarded.database = Database(7);
+        assert_eq!(decode(&encode(&forwarded)[1..]), received(Database(7), Some(b"ann")));
+        forwarded.user = None;
+        assert_eq!(decode(&encode(&forwarded)[1..]), received(Database(7), None));
+    }
+}

@@ -1,0 +1,102 @@
+//! Sends the parts of a command to the leaders of several shards, and combines their replies.
+
+use std::sync::Arc;
+
+use aryavarth_keyspace::Sender;
+use aryavarth_keyspace::error::LONG_REPLY;
+use aryavarth_resp::Protocol;
+use aryavarth_topology::ShardId;
+
+use super::client::forward;
+use super::replies::{elements, number};
+use super::requests::{ForwardedRequests, Harm};
+use crate::server::Server;
+
+const HALF: &[u8] =
+    b"-UNKNOWN Outcome unknown: some of the keys were removed, and others not, as their shards have no leader\r\n";
+const GARBLED: &[u8] =
+    b"-UNKNOWN Outcome unknown: an answer of another node was not understood\r\n";
+
+/// The keys of a command that belong to one shard.
+#[derive(Debug)]
+pub(crate) struct Part {
+    pub shard: ShardId,
+    /// Their places among all keys of the command.
+    pub places: Vec<usize>,
+}
+
+/// How the replies of several shards are combined.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Joining {
+    /// The sum of counts.
+    Sum,
+    /// Lists with a value for each key, in the order of the keys.
+    List,
+}
+
+/// Asks all leaders at once.
+pub(crate) async fn gather(
+    server: Arc<Server>,
+    forwarded: Vec<(ForwardedRequests, Part)>,
+    joining: Joining,
+    protocol: Protocol,
+) -> Vec<u8> {
+    let keys = forwarded.iter().map(|(_, part)| part.places.len()).sum();
+    let writes = forwarded.iter().any(|(forwarded, _)| forwarded.harm == Harm::Twice);
+    let mut asked = tokio::task::JoinSet::new();
+    for (forwarded, Part { shard, places }) in forwarded {
+        let server = Arc::clone(&server);
+        asked.spawn(async move { (forward(server, shard, forwarded).await, places) });
+    }
+    let mut total = 0;
+    let mut values: Vec<Vec<u8>> = vec![null(protocol).to_vec(); keys];
+    let (mut refused, mut done, mut charge) = (None, 0, server.data.charge(Sender::Client));
+    while let Some(answer) = asked.join_next().await {
+        let Ok((reply, places)) = answer else { return GARBLED.to_vec() };
+        if reply.first() == Some(&b'-') {
+            if !writes {
+                return reply;
+            }
+            // Wait for all: the other nodes have executed their parts. An unknown outcome takes
+            // precedence.
+            if refused.is_none() || reply.starts_with(b"-UNKNOWN ") {
+                refused = Some(reply);
+            }
+            continue;
+        }
+        done += 1;
+        if !charge.take(reply.len()) {
+            return format!("-{LONG_REPLY}\r\n").into_bytes();
+        }
+        let understood = match joining {
+            Joining::Sum => number(&reply, b':').map(|count| total += count),
+            Joining::List => elements(&reply).map(|found| {
+                for (place, value) in places.iter().zip(found) {
+                    if let Some(slot) = values.get_mut(*place) {
+                        *slot = value.to_vec();
+                    }
+                }
+            }),
+        };
+        if understood.is_none() {
+            return GARBLED.to_vec();
+        }
+    }
+    match joining {
+        _ if refused.is_some() && done > 0 => HALF.to_vec(),
+        _ if refused.is_some() => refused.unwrap_or_default(),
+        Joining::Sum => format!(":{total}\r\n").into_bytes(),
+        Joining::List => {
+            let mut reply = format!("*{keys}\r\n").into_bytes();
+            values.iter().for_each(|value| reply.extend_from_slice(value));
+            reply
+        }
+    }
+}
+
+fn null(protocol: Protocol) -> &'static [u8] {
+    match protocol {
+        Protocol::Two => b"$-1\r\n",
+        Protocol::Three => b"_\r\n",
+    }
+}

@@ -1,0 +1,106 @@
+//! `WATCH` of keys whose shard another node leads. That node keeps the watch between two calls.
+//!
+//! ```text
+//!  WATCH            ─▶ the leader watches the keys, and parks the watch ─▶ a ticket
+//!  WATCH, ticket    ─▶ adds keys to the parked watch                    ─▶ a new ticket
+//!  MULTI … EXEC, ticket ─▶ runs with the parked watch
+//!  UNWATCH, DISCARD, the end of the connection ─▶ the ticket is released
+//! ```
+//!
+//! # Invariants
+//! - The leader issues each ticket, and accepts it once. So a repeated or late call cannot replace
+//!   a watch by a newer one.
+//! - Without its parked watch, a transaction does not run: `EXEC` replies as if a key had changed.
+
+mod parked;
+
+use std::sync::Arc;
+
+use aryavarth_connections::session::watched_keys::{RemoteWatch, Ticket};
+use aryavarth_node::tasks;
+use aryavarth_resp::Reply;
+use aryavarth_topology::{Database, NodeId, ShardId};
+
+pub(crate) use self::parked::{ParkedWatch, ParkedWatches};
+use super::client::{ANSWER_TIMEOUT, forward};
+use super::requests::{Condition, ForwardedRequests, Harm, encode};
+use crate::server::Server;
+
+/// The answer to a call whose ticket is unknown.
+pub(crate) const LOST: &[u8] = b"-WATCHLOST\r\n";
+pub(super) const OK: &[u8] = b"+OK\r\n";
+
+/// What a client has watched before a `WATCH`.
+pub(crate) enum EarlierWatch {
+    Nothing,
+    Parked(Ticket),
+    /// Keys that the leader does not watch.
+    Lost,
+}
+
+/// Forwards `WATCH`, and stores the new ticket in `remote`.
+pub(crate) async fn forward_watch(
+    server: Arc<Server>,
+    shard: ShardId,
+    mut forwarded: ForwardedRequests,
+    (earlier, remote): (EarlierWatch, RemoteWatch),
+) -> Vec<u8> {
+    let earlier = match earlier {
+        EarlierWatch::Nothing => None,
+        EarlierWatch::Parked(ticket) => Some(ticket),
+        EarlierWatch::Lost => return OK.to_vec(),
+    };
+    forwarded.harm = Harm::None;
+    let forwarded = forwarded.under(Condition::Watches(earlier.map(|ticket| ticket.number)));
+    let reply = forward(Arc::clone(&server), shard, forwarded).await;
+    if let Some(ticket) = parse_ticket(&reply) {
+        remote.set(ticket);
+        return OK.to_vec();
+    }
+    earlier.into_iter().for_each(|ticket| release(&server, ticket));
+    if reply == LOST { OK.to_vec() } else { reply }
+}
+
+/// Forwards the transaction of a client that watches keys.
+pub(crate) async fn forward_watched(
+    server: Arc<Server>,
+    shard: ShardId,
+    forwarded: ForwardedRequests,
+    ticket: Option<Ticket>,
+) -> Vec<u8> {
+    let mut discarded = Vec::new();
+    Reply::new(&mut discarded, forwarded.protocol).null_array();
+    let Some(ticket) = ticket else { return discarded };
+    let forwarded = forwarded.under(Condition::Unchanged(ticket.number));
+    let reply = forward(Arc::clone(&server), shard, forwarded).await;
+    if reply.starts_with(b"-") {
+        release(&server, ticket);
+    }
+    if reply == LOST { discarded } else { reply }
+}
+
+/// Ends a parked watch, by a call without requests.
+pub(crate) fn release(server: &Server, ticket: Ticket) {
+    let Some(cluster) = server.cluster.as_deref() else { return };
+    let Some(member) = cluster.member().cloned() else { return };
+    if ticket.node == member.id() {
+        return drop(server.parked_watches.take(ticket.number));
+    }
+    let empty = ForwardedRequests::of_node(Database::FIRST, Harm::None, Vec::new());
+    let body = encode(&empty.under(Condition::Unchanged(ticket.number)));
+    tasks::begin(&cluster.runtime, async move {
+        // After a failure, the watch expires.
+        let _ = member.pass_on(ticket.node, body.into(), ANSWER_TIMEOUT).await;
+    });
+}
+
+/// The answer to a `WATCH` that has succeeded.
+pub(super) fn ticket_reply(ticket: Ticket) -> Vec<u8> {
+    format!("+{} {}\r\n", ticket.node.0, ticket.number).into_bytes()
+}
+
+fn parse_ticket(reply: &[u8]) -> Option<Ticket> {
+    let line = str::from_utf8(reply).ok()?.strip_prefix('+')?.trim_end();
+    let (node, number) = line.split_once(' ')?;
+    Some(Ticket { node: NodeId(node.parse().ok()?), number: number.parse().ok()? })
+}

@@ -1,0 +1,90 @@
+//! The watches that this node keeps for clients of other nodes.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_connections::session::Session;
+use aryavarth_connections::session::watched_keys::WatchedKeys;
+use aryavarth_keyspace::memory::Held;
+use aryavarth_keyspace::random::random;
+use aryavarth_write_path::WatchFlag;
+use parking_lot::Mutex;
+
+use crate::server::Server;
+
+/// Time after which a watch is dropped, as the node of its client may have failed.
+const LIFETIME: Duration = Duration::from_secs(600);
+/// Maximum number of watches that expire in one step.
+const EXPIRED_AT_ONCE: usize = 256;
+
+#[derive(Default)]
+pub(crate) struct ParkedWatches {
+    last_number: Mutex<Option<u64>>,
+    /// By the number of their ticket, so the oldest is first.
+    watches: Mutex<BTreeMap<u64, ParkedWatch>>,
+}
+
+/// Its keys are watched until it is dropped or resumed.
+pub(crate) struct ParkedWatch {
+    server: Weak<Server>,
+    since: Duration,
+    watch: Option<((WatchedKeys, WatchFlag), Held)>,
+}
+
+impl ParkedWatches {
+    /// The number of a new ticket. The first is random, so those of other processes do not fit.
+    pub fn issue(&self) -> u64 {
+        let mut last = self.last_number.lock();
+        let number = last.unwrap_or_else(|| random() >> 1) + 1;
+        *last.insert(number)
+    }
+
+    /// Keeps the watch of a session that has answered a forwarded `WATCH`.
+    pub fn park(server: &Arc<Server>, session: &mut Session) {
+        let Some(number) = session.watched().parking() else { return };
+        let memory = server.data.memory().hold(session.watched().memory());
+        let parked = ParkedWatch {
+            server: Arc::downgrade(server),
+            since: clock::monotonic(),
+            watch: Some((session.take_watched(), memory)),
+        };
+        server.parked_watches.watches.lock().insert(number, parked);
+    }
+
+    pub fn take(&self, number: u64) -> Option<ParkedWatch> {
+        self.watches.lock().remove(&number)
+    }
+
+    pub fn expire(&self, now: Duration) {
+        let mut watches = self.watches.lock();
+        for _ in 0..EXPIRED_AT_ONCE {
+            match watches.first_entry() {
+                Some(oldest) if oldest.get().since + LIFETIME <= now => drop(oldest.remove()),
+                _ => break,
+            }
+        }
+    }
+}
+
+impl ParkedWatch {
+    /// Gives the watch to a new session.
+    pub fn resume(mut self, session: &mut Session) {
+        if let Some((watch, _)) = self.watch.take() {
+            session.resume_watch(watch);
+        }
+    }
+}
+
+impl Drop for ParkedWatch {
+    fn drop(&mut self) {
+        let Some((watch, memory)) = self.watch.take() else { return };
+        let Some(server) = self.server.upgrade() else { return };
+        // This thread may hold a write queue.
+        server.jobs.run_in_background(Box::new(move |server| {
+            server.unwatch(watch);
+            drop(memory);
+        }));
+    }
+}

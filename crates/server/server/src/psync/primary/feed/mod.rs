@@ -1,0 +1,460 @@
+//! The feed: the committed changes of a single or replicated server as commands of Redis, for replicas that follow it.
+//!
+//! ```text
+//!  data::changes ─ notes ─▶ batch ─ committed ─▶ translate ─▶ backlog ─▶ a thread for each replica
+//!                                                  └ a record without a note: its whole value
+//! ```
+//!
+//! The feed is off until the first replica asks for it. With `changes-keep`, it is [`stored`]: the
+//! backlog is then only the end of the change stream. On a replica, the backlog has the bytes of the source
+//! instead: see [`relay`].
+//!
+//! # Invariants
+//! - Batches are added while their queue is locked, so in the order of their commits.
+//! - An id and an offset name one state of the data. If a change cannot be described, the feed gets
+//!   another id, and each replica needs a snapshot again.
+//! - On a replicated server, the feed ends with the term of its leader: it does not get the batches of other
+//!   leaders.
+
+mod progress;
+mod reading;
+mod redis_6;
+mod redis_7;
+mod relay;
+mod stored;
+mod tap;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use aryavarth::{KeyspaceNumber, KvStore, Term, WriteBatch};
+use aryavarth_connections::clients::ClientId;
+use aryavarth_keyspace::changes::backlog::Backlog;
+use aryavarth_keyspace::changes::spans::Span;
+use aryavarth_keyspace::changes::{records, translate};
+use aryavarth_keyspace::databases::Databases;
+use aryavarth_resp::{Command, cmd};
+use aryavarth_settings::{Config, ReplicaFormat};
+use aryavarth_write_path::{Note, Observed, Observer, Signal};
+use parking_lot::{Condvar, Mutex};
+
+pub(crate) use self::progress::{Phase, Progress, Wait};
+use self::relay::Previous;
+pub(crate) use self::relay::Resumption;
+use self::stored::Stored;
+use self::tap::Tap;
+use crate::psync::position::Position;
+
+/// Maximum number of replicas. Each has a thread.
+const MAX_REPLICAS: usize = 32;
+/// Maximum number of bytes that a replica may lag, besides those of `repl-backlog-size`.
+const MAX_LAG: u64 = 256 << 20;
+
+pub(crate) struct Feed {
+    store: KvStore,
+    databases: Arc<Databases>,
+    observed: Arc<Observed>,
+    history: Mutex<History>,
+    /// Notified when the backlog grows, and when a replica changes its phase.
+    grown: Condvar,
+    /// Notified when a `WAIT` may be over.
+    acknowledged: Condvar,
+    /// `min-replicas-to-write`.
+    required: AtomicUsize,
+    /// Number of replicas that lag at most `min-replicas-max-lag`.
+    timely: AtomicUsize,
+}
+
+/// The options of Redis for replicas.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Settings {
+    pub backlog_size: u64,
+    /// How long the feed stays on without a replica. Zero for ever.
+    pub backlog_time: Duration,
+    pub ping_period: Duration,
+    pub timeout: Duration,
+    /// Zero switches `min-replicas-to-write` off.
+    pub max_lag: Duration,
+}
+
+struct History {
+    /// 40 hexadecimal digits.
+    id: String,
+    /// The last id that the feed has chosen itself. A stored feed has that of the change stream.
+    own_id: String,
+    /// The history that this one continues.
+    previous: Option<Previous>,
+    /// Whether a replica has learned `id`.
+    is_id_known: bool,
+    /// While the feed relays the stream of a source: the offset up to which the data has it.
+    relayed: Option<u64>,
+    /// `None` while the feed is only in memory.
+    stored: Option<Stored>,
+    /// The offset at which the feed has joined the change stream. Any earlier write may lie just before it.
+    joined_at: u64,
+    /// The term in which this node leads a replicated server.
+    term: Option<Term>,
+    backlog: Backlog,
+    /// The offset after the last change. Only `PING`, `PUBLISH` and the like follow it.
+    changed_until: u64,
+    /// The offset after the last deadline of a field that only some replicas may get.
+    field_deadlines_until: u64,
+    /// The keyspace of the database that the last `SELECT` has named.
+    selected: Option<KeyspaceNumber>,
+    /// Set while one command stands for all batches, see [`Feed::described_as`].
+    skips_batches: bool,
+    /// See [`Feed::close`].
+    is_closed: bool,
+    replicas: Vec<Progress>,
+    tap: Option<Tap>,
+    /// The clients that have begun to wait since [`Feed::await_news`].
+    waits: Vec<Wait>,
+    /// Whether a `WAIT` may be over.
+    has_news: bool,
+    /// When there was a replica last, by the monotonic clock.
+    last_followed: Duration,
+    settings: Settings,
+    format: ReplicaFormat,
+    /// Number of bytes beyond the backlog's size at which a replica is dropped.
+    max_lag: u64,
+}
+
+/// The state of the feed, for `INFO` and `ROLE`.
+pub(crate) struct Status {
+    pub id: String,
+    /// The end of the history that this one continues.
+    pub previous: Option<Position>,
+    pub offset: u64,
+    /// Number of bytes before `offset` that are kept.
+    pub kept: u64,
+    pub backlog_size: u64,
+    /// Bytes of memory of the backlog, which exceeds its size while a replica lags.
+    pub memory: u64,
+    pub replicas: Vec<Progress>,
+}
+
+impl Feed {
+    /// `id` must be random.
+    pub fn new(
+        store: KvStore,
+        databases: Arc<Databases>,
+        observed: &Arc<Observed>,
+        id: String,
+    ) -> Arc<Feed> {
+        let history = History {
+            own_id: id.clone(),
+            id,
+            previous: None,
+            is_id_known: false,
+            relayed: None,
+            stored: None,
+            joined_at: 0,
+            term: None,
+            backlog: Backlog::default(),
+            changed_until: 0,
+            field_deadlines_until: 0,
+            selected: None,
+            skips_batches: false,
+            is_closed: false,
+            replicas: Vec::new(),
+            tap: None,
+            waits: Vec::new(),
+            has_news: false,
+            last_followed: Duration::ZERO,
+            settings: Settings::default(),
+            format: ReplicaFormat::Auto,
+            max_lag: MAX_LAG,
+        };
+        let feed = Arc::new(Feed {
+            store,
+            databases,
+            observed: Arc::clone(observed),
+            history: Mutex::new(history),
+            grown: Condvar::new(),
+            acknowledged: Condvar::new(),
+            required: AtomicUsize::new(0),
+            timely: AtomicUsize::new(0),
+        });
+        observed.set_feed(Arc::downgrade(&(Arc::clone(&feed) as Arc<dyn Observer>)));
+        feed
+    }
+
+    /// Applies the settings.
+    pub fn configure(&self, config: &Config) {
+        let mut history = self.history.lock();
+        let before = std::mem::replace(&mut history.format, config.replica_format);
+        if before != history.format && self.has(&history) {
+            history.restart("`replica-format` has changed");
+        }
+        history.settings = Settings {
+            backlog_size: config.repl_backlog_size.0,
+            backlog_time: config.repl_backlog_ttl.duration(),
+            ping_period: config.repl_ping_replica_period.duration(),
+            timeout: config.repl_timeout.duration(),
+            max_lag: config.min_replicas_max_lag.duration(),
+        };
+        let is_required = !history.settings.max_lag.is_zero();
+        let required = if is_required { config.min_replicas_to_write } else { 0 };
+        self.required.store(required as usize, Ordering::Relaxed);
+    }
+
+    pub fn settings(&self) -> Settings {
+        self.history.lock().settings
+    }
+
+    /// Whether a replica follows, or may come back.
+    #[inline]
+    pub fn is_on(&self) -> bool {
+        self.observed.is_feed_on()
+    }
+
+    /// Whether the id and the offset name the state of the data.
+    pub fn has_history(&self) -> bool {
+        self.has(&self.history.lock())
+    }
+
+    fn has(&self, history: &History) -> bool {
+        self.is_on() || history.relayed.is_some()
+    }
+
+    /// Number of replicas that are missing for `min-replicas-to-write`.
+    #[inline]
+    pub fn missing_replicas(&self) -> usize {
+        self.required.load(Ordering::Relaxed).saturating_sub(self.timely.load(Ordering::Relaxed))
+    }
+
+    pub fn status(&self) -> Status {
+        let history = self.history.lock();
+        let connected = history.replicas.iter().filter(|it| it.phase.is_connected());
+        Status {
+            id: history.id.clone(),
+            previous: history.previous.as_ref().map(|it| it.end.clone()),
+            offset: history.backlog.end(),
+            kept: history.backlog.len(),
+            backlog_size: history.settings.backlog_size,
+            memory: history.backlog.memory(),
+            replicas: connected.cloned().collect(),
+        }
+    }
+
+    /// Adds an encoded command that changes nothing, such as `PING` or `PUBLISH`.
+    pub fn signal(&self, command: &[u8]) {
+        let mut history = self.history.lock();
+        if !history.is_closed {
+            self.add_signal(&mut history, command);
+        }
+    }
+
+    /// Drops all later signals, so that the replicas can reach the last offset before a shutdown.
+    pub fn close(&self) {
+        self.history.lock().is_closed = true;
+    }
+
+    fn add_signal(&self, history: &mut History, command: &[u8]) {
+        if history.stored.is_some() {
+            history.queue_message(command);
+            self.acknowledged.notify_all();
+        } else if self.is_on() {
+            history.append_signal(Signal::Message, command);
+            self.grown.notify_all();
+        }
+    }
+
+    /// Asks the replicas how much they have.
+    pub fn ask_replicas(&self) {
+        let request = cmd("REPLCONF").arg("GETACK").arg("*").packed();
+        self.add_signal(&mut self.history.lock(), &request);
+    }
+
+    /// Sets the term in which this node leads a replicated server; `None`: it does not. A change switches
+    /// the feed off, and drops all replicas.
+    pub fn set_term(&self, term: Option<Term>) {
+        let mut history = self.history.lock();
+        if std::mem::replace(&mut history.term, term) != term && self.is_on() {
+            self.observed.switch_feed(false);
+            history.restart("the leader has changed");
+            self.grown.notify_all();
+        }
+    }
+
+    /// Runs `work`, for whose batches these commands stand, unless the feed is stored.
+    /// The caller must have locked all keys.
+    ///
+    /// # Errors
+    /// That of `work`. A part of it may be done then, so replicas need a snapshot.
+    pub fn described_as<E>(
+        &self,
+        commands: &[Command],
+        work: impl FnOnce() -> Result<(), E>,
+    ) -> Result<(), E> {
+        let skips_batches = !self.is_stored();
+        self.history.lock().skips_batches = skips_batches;
+        let outcome = work();
+        let mut history = self.history.lock();
+        history.skips_batches = false;
+        if self.is_on() {
+            match outcome {
+                Ok(()) if skips_batches => history.append_signal(Signal::Change, &packed(commands)),
+                Ok(()) => {}
+                Err(_) => history.restart("a command on whole databases has failed"),
+            }
+            self.grown.notify_all();
+        }
+        outcome
+    }
+
+    /// Drops all replicas. They need a snapshot.
+    pub fn restart(&self, why: &'static str) {
+        let mut history = self.history.lock();
+        if self.has(&history) {
+            history.restart(why);
+            self.grown.notify_all();
+        }
+    }
+}
+
+impl Observer for Feed {
+    fn committed(&self, batch: &WriteBatch, notes: &[Note]) {
+        let mut history = self.history.lock();
+        if history.skips_batches || !self.is_on() {
+            return;
+        }
+        // A batch whose outcome is unknown has its span, but no description.
+        let may_have_span = history.stored.is_some() && notes != [Note::Undescribed];
+        let before = history.backlog.end();
+        if let Some(span) = may_have_span.then(|| Span::of(batch)).flatten() {
+            history.append_span(&span, batch);
+        } else {
+            match notes.last() {
+                Some(Note::Signal { kind, commands }) => history.append_signal(*kind, commands),
+                _ => history.append_changes(&self.store, &self.databases, batch, notes),
+            }
+            if history.backlog.end() != before {
+                history.leave_stream();
+            }
+        }
+        history.trim();
+        self.grown.notify_all();
+    }
+}
+
+impl History {
+    fn replica(&mut self, client: ClientId) -> Option<&mut Progress> {
+        self.replicas.iter_mut().find(|replica| replica.client.id() == client)
+    }
+
+    /// Appends the changes of a batch that has no span.
+    fn append_changes(
+        &mut self,
+        store: &KvStore,
+        databases: &Databases,
+        batch: &WriteBatch,
+        notes: &[Note],
+    ) {
+        let History { backlog, selected, changed_until, format, .. } = self;
+        let before = backlog.end();
+        let mut needs_announcement = false;
+        let added = translate::changes(store, batch, notes).and_then(|mut changes| {
+            for (_, commands) in &mut changes {
+                match format {
+                    ReplicaFormat::Auto => {
+                        needs_announcement |= records::has_field_deadlines(commands)
+                    }
+                    ReplicaFormat::Redis7_4 | ReplicaFormat::Redis8_6 => {}
+                    ReplicaFormat::Redis7 => {
+                        records::remove_field_deadlines(commands);
+                        redis_7::remove_producers(commands);
+                    }
+                    ReplicaFormat::Redis6 => {
+                        records::remove_field_deadlines(commands);
+                        redis_7::remove_producers(commands);
+                        *commands = Cow::Owned(redis_6::commands(&commands.packed));
+                    }
+                }
+            }
+            translate::append(&changes, databases, selected, backlog)
+        });
+        match added {
+            Some(()) if backlog.end() == before => return,
+            Some(()) => *changed_until = backlog.end(),
+            None => self.restart("a change is too long for the stream, or has no description"),
+        }
+        if needs_announcement {
+            self.drop_replicas_without_field_deadlines();
+        }
+    }
+
+    fn append_signal(&mut self, kind: Signal, commands: &[u8]) {
+        match self.format {
+            ReplicaFormat::Redis6 => self.backlog.append(&redis_6::commands(commands).packed),
+            _ => self.backlog.append(commands),
+        }
+        if kind == Signal::Change {
+            (self.changed_until, self.selected) = (self.backlog.end(), None);
+        }
+        self.trim();
+    }
+
+    /// Drops the replicas that lag too much, and frees what no replica needs.
+    fn trim(&mut self) {
+        self.fill_tap();
+        let end = self.backlog.end();
+        let mut needed = end.saturating_sub(self.settings.backlog_size);
+        let oldest = needed.saturating_sub(self.max_lag);
+        for replica in self.replicas.iter_mut().filter(|it| it.phase.needs_backlog()) {
+            match replica.sent < oldest {
+                true => replica.phase = Phase::Dropped("it lags too much"),
+                false => needed = needed.min(replica.sent),
+            }
+        }
+        // A snapshot begins at the offset of the data.
+        self.backlog.free_before(needed.min(self.relayed.unwrap_or(u64::MAX)));
+    }
+
+    /// Such a replica would ignore the deadlines. It learns the reason when it asks for a snapshot.
+    fn drop_replicas_without_field_deadlines(&mut self) {
+        self.field_deadlines_until = self.backlog.end();
+        let lacks_them = |it: &&mut Progress| it.format.is_none() && it.phase.needs_backlog();
+        for replica in self.replicas.iter_mut().filter(lacks_them) {
+            replica.phase =
+                Phase::Dropped("it may lose deadlines of hash fields: see `replica-format`");
+        }
+    }
+
+    /// Begins another history, which no replica can continue.
+    fn restart(&mut self, why: &'static str) {
+        self.id = self.next_own_id();
+        (self.stored, self.previous, self.relayed) = (None, None, None);
+        self.backlog.clear();
+        if let Some(tap) = &mut self.tap {
+            tap.commands = Err(why);
+        }
+        self.field_deadlines_until = 0;
+        self.selected = None;
+        self.drop_replicas(why);
+    }
+
+    fn next_own_id(&mut self) -> String {
+        let (run, count) = self.own_id.split_at(self.own_id.len() - 16);
+        let count = u64::from_str_radix(count, 16).unwrap_or(0).wrapping_add(1);
+        self.own_id = format!("{run}{count:016x}");
+        self.own_id.clone()
+    }
+
+    fn drop_replicas(&mut self, why: &'static str) {
+        for replica in self.replicas.iter_mut().filter(|it| it.phase.needs_backlog()) {
+            replica.phase = Phase::Dropped(why);
+        }
+    }
+
+    /// Whether replicas get other commands than those of the change stream, or of a source.
+    fn has_older_format(&self) -> bool {
+        matches!(self.format, ReplicaFormat::Redis6 | ReplicaFormat::Redis7)
+    }
+}
+
+fn packed(commands: &[Command]) -> Vec<u8> {
+    commands.iter().flat_map(Command::packed).collect()
+}

@@ -1,0 +1,122 @@
+//! The side of a replica's connection and thread.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_connections::clients::ClientId;
+use aryavarth_resp::cmd;
+
+use super::{Feed, History, MAX_REPLICAS, Phase, Progress};
+use crate::psync::position::Position;
+
+impl Feed {
+    /// Admits a replica. Returns `false` if there are too many.
+    pub fn admit(&self, replica: Progress) -> bool {
+        let mut history = self.history.lock();
+        let has_room = history.replicas.len() < MAX_REPLICAS;
+        if has_room {
+            history.replicas.push(replica);
+        }
+        has_room
+    }
+
+    /// Continues after `offset`, if the backlog has all that follows. Returns the id of the feed then.
+    pub fn resume(&self, client: ClientId, id: &[u8], offset: u64) -> Option<String> {
+        let mut history = self.history.lock();
+        let is_readable = offset >= history.field_deadlines_until
+            || history.replica(client).is_some_and(|replica| replica.format.is_some());
+        let is_kept = self.has(&history) && history.backlog.has(offset);
+        if !(is_kept && is_readable && history.includes(id, offset)) {
+            return None;
+        }
+        let replica = history.replica(client)?;
+        (replica.phase, replica.sent) = (Phase::Online, offset);
+        history.is_id_known = true;
+        Some(history.id.clone())
+    }
+
+    /// Keeps all that follows for a replica, and switches the feed on unless it relays. `applied` is the position
+    /// of the data in the stream of a source. The caller must have locked all keys.
+    ///
+    /// Returns the position of the snapshot; `None` while a command of the source is applied in part.
+    pub fn begin(&self, client: ClientId, applied: Option<Position>) -> Option<Position> {
+        let mut history = self.history.lock();
+        let position = if history.relayed.is_some() {
+            applied.filter(|it| history.relays_from(it))?
+        } else {
+            self.observed.switch_feed(true);
+            history.selected = None;
+            if history.backlog.end() == 0 {
+                // RedisShake does not acknowledge the offset 0, so it would get no stream.
+                history.backlog.append(&cmd("PING").packed());
+            }
+            Position::new(&history.id, history.backlog.end())
+        };
+        if let Some(replica) = history.replica(client) {
+            (replica.phase, replica.sent) = (Phase::Snapshot, position.offset);
+        }
+        history.is_id_known = true;
+        Some(position)
+    }
+
+    /// Called before the last bytes of a snapshot are sent. `phase` is the next one.
+    pub fn end_snapshot(&self, client: ClientId, phase: Phase) {
+        if let Some(replica) = self.history.lock().replica(client)
+            && replica.phase == Phase::Snapshot
+        {
+            replica.phase = phase;
+        }
+    }
+
+    /// The next bytes for a replica: none if there are none within `timeout`.
+    ///
+    /// # Errors
+    /// Why the replica was dropped.
+    pub fn read(&self, client: ClientId, timeout: Duration) -> Result<Vec<u8>, &'static str> {
+        let mut history = self.history.lock();
+        let must_wait = |history: &mut History| {
+            let end = history.backlog.end();
+            history.replica(client).is_some_and(|replica| match replica.phase {
+                Phase::Online => replica.sent == end,
+                phase => phase.is_connected(),
+            })
+        };
+        self.grown.wait_while_for(&mut history, must_wait, timeout);
+        let History { replicas, backlog, .. } = &mut *history;
+        let replica =
+            replicas.iter_mut().find(|it| it.client.id() == client).ok_or("it has left")?;
+        let bytes = match replica.phase {
+            Phase::Dropped(why) => return Err(why),
+            Phase::Online => backlog.piece_at(replica.sent).to_vec(),
+            _ => Vec::new(),
+        };
+        replica.sent += bytes.len() as u64;
+        history.trim();
+        Ok(bytes)
+    }
+
+    /// `REPLCONF ACK offset`. Other clients than replicas are ignored.
+    pub fn acknowledge(&self, client: ClientId, offset: u64) {
+        let mut history = self.history.lock();
+        let Some(replica) = history.replica(client) else { return };
+        if replica.phase == Phase::Loading {
+            replica.phase = Phase::Online;
+            self.grown.notify_all();
+        }
+        if replica.phase == Phase::Online {
+            replica.acknowledged = Some((offset.min(replica.sent), clock::monotonic()));
+        }
+        self.timely.store(history.count_timely(), Ordering::Relaxed);
+        history.has_news = true;
+        self.acknowledged.notify_all();
+    }
+
+    pub fn remove(&self, client: ClientId) {
+        let mut history = self.history.lock();
+        history.replicas.retain(|replica| replica.client.id() != client);
+        history.last_followed = clock::monotonic();
+        history.trim();
+        self.timely.store(history.count_timely(), Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,145 @@
+//! The feed as the end of the change stream: it has the id, the offsets and the bytes of the stream's
+//! [spans](aryavarth_keyspace::changes::spans).
+//!
+//! # Invariant
+//! - A replica gets no byte before its span is committed, not even a `PING`. So the next leader knows each
+//!   offset that a replica can name.
+
+use aryavarth::WriteBatch;
+use aryavarth_connections::clients::ClientId;
+use aryavarth_keyspace::Data;
+use aryavarth_keyspace::changes::backlog::Backlog;
+use aryavarth_keyspace::changes::spans::{Cursor, Span};
+use aryavarth_keyspace::error::{CommandResult, LOST};
+use aryavarth_resp::Command;
+use aryavarth_settings::ReplicaFormat;
+use aryavarth_write_path::{Note, QueueId, Signal, State};
+use parking_lot::MutexGuard;
+
+use super::{Feed, History, Phase, packed};
+
+#[derive(Default)]
+pub(super) struct Stored {
+    /// Encoded commands that change nothing, and wait for their batch.
+    pub messages: Vec<u8>,
+    /// Whether some were dropped since the last batch.
+    has_lost: bool,
+}
+
+impl Feed {
+    pub fn is_stored(&self) -> bool {
+        self.history.lock().stored.is_some()
+    }
+
+    /// Whether the feed can [join](Feed::join) the change stream, and no replica would need a snapshot for that.
+    pub fn may_join(&self) -> bool {
+        self.history.lock().may_join()
+    }
+
+    /// Switches the feed on at the end of the change stream. The caller must have locked all keys.
+    pub fn join(&self, cursor: Cursor) {
+        let mut history = self.history.lock();
+        if history.may_join() {
+            history.id = String::from_utf8_lossy(&cursor.id).into_owned();
+            history.fill_tap();
+            history.backlog = Backlog::after(cursor.offset);
+            history.tap.iter_mut().for_each(|tap| tap.offset = cursor.offset);
+            (history.changed_until, history.joined_at) = (cursor.offset, cursor.offset);
+            (history.field_deadlines_until, history.selected) = (0, None);
+            (history.stored, history.previous) = (Some(Stored::default()), None);
+            self.observed.switch_feed(true);
+        }
+    }
+
+    /// Keeps all that follows for a replica, while it reads the change stream. Returns the id, and the offset up to
+    /// which it must read. `None` unless the feed is stored.
+    pub fn hold(&self, client: ClientId) -> Option<(String, u64)> {
+        let mut history = self.history.lock();
+        let offset = history.stored.is_some().then(|| history.backlog.end())?;
+        let replica = history.replica(client)?;
+        (replica.phase, replica.sent) = (Phase::Snapshot, offset);
+        Some((history.id.clone(), offset))
+    }
+
+    /// The locked write queue, if this node may write in the term of the feed.
+    pub fn lock_queue<'d>(&self, data: &'d Data) -> Option<MutexGuard<'d, State>> {
+        let mut state = data.lock_queue(QueueId::FIRST);
+        let leads = !data.shutdown().is_closing() && data.leads(&mut state);
+        let term = data.cluster().map(|_| state.term());
+        (leads && self.history.lock().term == term).then_some(state)
+    }
+
+    /// Adds a committed change that is in no batch. Blocks if the feed is stored.
+    ///
+    /// # Errors
+    /// If it cannot be stored.
+    pub fn add_change(&self, data: &Data, commands: &[Command]) -> CommandResult {
+        let (kind, commands) = (Signal::Change, packed(commands));
+        let mut history = self.history.lock();
+        if history.stored.is_none() {
+            if self.is_on() {
+                history.append_signal(kind, &commands);
+                self.grown.notify_all();
+            }
+            return Ok(());
+        }
+        drop(history);
+        let batch =
+            self.lock_queue(data).ok_or(LOST)?.propose_head(vec![Note::Signal { kind, commands }]);
+        Ok(data.await_commit(batch)?)
+    }
+
+    pub fn has_messages(&self) -> bool {
+        self.history.lock().stored.as_ref().is_some_and(|it| !it.messages.is_empty())
+    }
+
+    /// The note for the messages that wait.
+    pub fn take_messages(&self) -> Option<Note> {
+        let commands = std::mem::take(self.history.lock().stored.as_mut()?).messages;
+        (!commands.is_empty()).then_some(Note::Signal { kind: Signal::Message, commands })
+    }
+}
+
+impl History {
+    fn may_join(&self) -> bool {
+        !self.has_older_format()
+            && self.relayed.is_none()
+            && self.stored.is_none()
+            && !self.replicas.iter().any(|it| it.phase.needs_backlog())
+    }
+
+    pub(super) fn queue_message(&mut self, command: &[u8]) {
+        let Some(stored) = &mut self.stored else { return };
+        if stored.messages.len() as u64 <= self.max_lag {
+            stored.messages.extend_from_slice(command);
+        } else if !std::mem::replace(&mut stored.has_lost, true) {
+            tracing::warn!(
+                "messages for replicas lost: the change stream does not take them in time"
+            );
+        }
+        self.has_news = true;
+    }
+
+    pub(super) fn append_span(&mut self, span: &Span<'_>, batch: &WriteBatch) {
+        if span.id != self.id.as_bytes() || span.offsets.start != self.backlog.end() {
+            return self.restart("the change stream has changes that the feed lacks");
+        }
+        span.append(batch, &mut self.backlog);
+        if span.has_changes {
+            self.changed_until = self.backlog.end();
+        }
+        if span.has_field_deadlines && self.format == ReplicaFormat::Auto {
+            self.drop_replicas_without_field_deadlines();
+        }
+    }
+
+    /// Goes on in memory, after a batch without a span. The id stays, as no later span has it.
+    pub(super) fn leave_stream(&mut self) {
+        if let Some(stored) = self.stored.take() {
+            tracing::warn!(
+                "change not stored for replicas: they need a snapshot after the next restart or failover"
+            );
+            self.append_signal(Signal::Message, &stored.messages);
+        }
+    }
+}

@@ -1,0 +1,251 @@
+//! `BGREWRITEAOF`: writes the append-only files of a Redis, so that a copy of them restores the data.
+//!
+//! ```text
+//!  a snapshot ─▶ the base        the feed ─▶ the file of later commands ─ it is too long ─▶ outdated
+//! ```
+//!
+//! With `appendonly no`, there is only the base, as in Redis. Otherwise the thread appends each committed
+//! change just after its reply. The store does not depend on these files, so the thread does not go on
+//! for ever: it marks them as outdated when it ends.
+
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_settings::ReplicaFormat;
+use aryavarth_write_path::Commands;
+use parking_lot::Mutex;
+
+use super::{TICK, upkeep};
+use crate::rdb_files::{AppendOnly, Appended, Choice, Dump, check_running, own_files, write_file};
+use crate::server::Server;
+
+/// The later commands may be as long as this, or as the base. A Redis would rewrite them then.
+const APPENDED_LENGTH: u64 = 64 << 20;
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between appends while the base is written.
+const APPEND_INTERVAL: Duration = Duration::from_millis(10);
+/// The commands of the feed that change no data.
+const MESSAGES: [&str; 4] = ["PING", "PUBLISH", "SPUBLISH", "REPLCONF"];
+
+#[derive(Default)]
+pub(crate) struct Rewrites {
+    status: Mutex<Status>,
+    thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+/// For `INFO`.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Status {
+    pub is_under_way: bool,
+    /// When the latest one began, by the monotonic clock.
+    began: Duration,
+    pub has_failed: bool,
+    pub count: u64,
+    /// Duration of the last one in seconds.
+    pub seconds: Option<u64>,
+}
+
+impl Status {
+    /// Returns for how many seconds the current rewrite has been running, if there is one.
+    pub fn current_seconds(&self) -> Option<u64> {
+        self.is_under_way.then(|| clock::monotonic().saturating_sub(self.began).as_secs())
+    }
+}
+
+impl Rewrites {
+    pub fn status(&self) -> Status {
+        *self.status.lock()
+    }
+
+    /// Called when the server stops, and no client can begin another one.
+    pub fn await_end(&self) {
+        if let Some(thread) = self.thread.lock().take() {
+            thread.join().expect("the thread does not panic");
+        }
+    }
+}
+
+/// Begins a rewrite.
+///
+/// # Errors
+/// If one is under way, or this server cannot keep such files.
+pub(crate) fn start(server: &Arc<Server>) -> CommandResult {
+    if server.cluster.is_some() || !server.checkpoints.writes_files() {
+        return Err(CommandError::text(
+            "ERR this server writes no append-only files while it runs: use `aryavarth backup`",
+        ));
+    }
+    if server.transience.is_active() {
+        return Err(CommandError::text(
+            "ERR this server keeps nothing: use SAVE, or CONFIG SET appendonly yes",
+        ));
+    }
+    if appends(server) {
+        upkeep::start(server).map_err(CommandError::because)?;
+    }
+    let rewrites = &server.primary.rewrites;
+    let mut status = rewrites.status.lock();
+    if std::mem::replace(&mut status.is_under_way, true) {
+        return Err(CommandError::text(
+            "ERR Background append only file rewriting already in progress",
+        ));
+    }
+    status.began = clock::monotonic();
+    drop(status);
+    let mut thread = rewrites.thread.lock();
+    let (own, earlier) = (Arc::clone(server), thread.take());
+    let started = std::thread::Builder::new().name("aryavarth-aof".to_owned()).spawn(move || {
+        earlier.into_iter().for_each(|it| it.join().expect("the thread does not panic"));
+        run(&own);
+    });
+    *thread = Some(started.map_err(|error| {
+        rewrites.status.lock().is_under_way = false;
+        CommandError::new(format!("ERR cannot start a thread: {error}"))
+    })?);
+    Ok(())
+}
+
+/// Whether a Redis with these settings would append to the files.
+fn appends(server: &Server) -> bool {
+    Choice::of(&server.config.current(), server.config.sources()) != Choice::Rdb
+}
+
+fn check_format(server: &Server) -> io::Result<()> {
+    match server.config.current().replica_format {
+        ReplicaFormat::Redis6 | ReplicaFormat::Redis7 => Err(io::Error::other(
+            "with this `replica-format`, append-only files would lack data: use BGSAVE",
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn run(server: &Server) {
+    // The files may be those that are being loaded.
+    while server.loading.is_active() {
+        if server.data.shutdown().is_requested_within(TICK) {
+            return;
+        }
+    }
+    let (began, rewrites) = (clock::monotonic(), &server.primary.rewrites);
+    let end = |status: &mut Status, outcome: Result<(), &io::Error>| {
+        if let Err(error) = outcome {
+            tracing::warn!(%error, "append-only files not written");
+        }
+        let seconds = Some(clock::monotonic().saturating_sub(began).as_secs());
+        let (has_failed, count) = (outcome.is_err(), status.count + 1);
+        *status = Status { is_under_way: false, began, has_failed, count, seconds };
+    };
+    if !appends(server) {
+        let outcome = rewrite(server);
+        if outcome.is_err() && own_files::keeps_append_only(&server.config.current()) {
+            mark_outdated(server);
+        }
+        // Under the lock, as a `CONFIG SET appendonly yes` meanwhile cannot begin its own rewrite.
+        let mut status = rewrites.status.lock();
+        if !appends(server) {
+            return end(&mut status, outcome.as_ref().copied());
+        }
+    }
+    match rewrite_with_feed(server) {
+        Ok((mut later, base_length)) => {
+            end(&mut rewrites.status.lock(), Ok(()));
+            let why = follow(server, &mut later, base_length.max(APPENDED_LENGTH));
+            tracing::info!(%why, "append-only files outdated: send BGREWRITEAOF before a copy");
+            stop_appending(server);
+        }
+        Err(error) => {
+            stop_appending(server);
+            end(&mut rewrites.status.lock(), Err(&error));
+        }
+    }
+}
+
+fn rewrite(server: &Server) -> io::Result<()> {
+    let config = server.config.current();
+    let (renewal, _) = AppendOnly::of(&config).renew()?;
+    let (dump, ()) = Dump::begin(server, server.data.queue_ids(), || ())?;
+    write_file(&config, dump, renewal.base(), || check_running(&server.data))?;
+    renewal.finish().map(drop)
+}
+
+/// Returns the file of later commands, and the length of the base.
+fn rewrite_with_feed(server: &Server) -> io::Result<(Appended, u64)> {
+    let config = server.config.current();
+    let files = AppendOnly::of(&config);
+    files.mark_outdated()?;
+    check_format(server)?;
+    let (renewal, later) = files.renew()?;
+    let (dump, ()) = Dump::begin(server, server.data.queue_ids(), || {
+        server.primary.feed.open_tap(server.replica.ledger.position());
+        server.notifier.switch();
+    })?;
+    let (later, appended_at) = (RefCell::new(later), Cell::new(clock::monotonic()));
+    write_file(&config, dump, renewal.base(), || {
+        if clock::monotonic().saturating_sub(appended_at.get()) >= APPEND_INTERVAL {
+            append(server, &mut later.borrow_mut(), Duration::ZERO)?;
+            appended_at.set(clock::monotonic());
+        }
+        check_running(&server.data)
+    })?;
+    let mut later = later.into_inner();
+    append(server, &mut later, Duration::ZERO)?;
+    let (_, base_length) = renewal.finish()?;
+    append(server, &mut later, Duration::ZERO)?;
+    Ok((later, base_length))
+}
+
+/// Appends up to `length` more bytes. Returns why it has ended.
+fn follow(server: &Server, later: &mut Appended, length: u64) -> io::Error {
+    let limit = later.length() + length;
+    let (mut synced, mut synced_at) = (0, clock::monotonic());
+    let mut step = || {
+        append(server, later, TICK)?;
+        check_running(&server.data)?;
+        check_format(server)?;
+        if later.length() > synced && clock::monotonic() >= synced_at + SYNC_INTERVAL {
+            later.sync()?;
+            (synced, synced_at) = (later.length(), clock::monotonic());
+        }
+        let why = match later.length() {
+            length if length > limit => "too much was written since the rewrite",
+            _ if server.primary.rewrites.status().is_under_way => "a new rewrite has begun",
+            _ if !appends(server) => "`appendonly` is off",
+            _ => return Ok(()),
+        };
+        Err(io::Error::other(why))
+    };
+    loop {
+        if let Err(why) = step() {
+            return why;
+        }
+    }
+}
+
+fn append(server: &Server, later: &mut Appended, timeout: Duration) -> io::Result<()> {
+    let commands = server.primary.feed.read_tap(timeout).map_err(io::Error::other)?;
+    let mut changes = Vec::with_capacity(commands.len());
+    Commands::each(&commands, |words, packed| {
+        if !MESSAGES.iter().any(|name| words.is(0, name)) {
+            changes.extend_from_slice(packed);
+        }
+    });
+    if changes.is_empty() { Ok(()) } else { later.append(&changes) }
+}
+
+/// Makes a Redis refuse the files. If that is impossible, `INFO` and the metrics report a failure.
+fn mark_outdated(server: &Server) {
+    if let Err(error) = AppendOnly::of(&server.config.current()).mark_outdated() {
+        tracing::warn!(%error, "append-only files not marked as outdated: a Redis would load them");
+        server.primary.rewrites.status.lock().has_failed = true;
+    }
+}
+
+fn stop_appending(server: &Server) {
+    mark_outdated(server);
+    server.primary.feed.close_tap();
+}

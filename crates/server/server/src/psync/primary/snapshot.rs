@@ -1,0 +1,141 @@
+//! Sends a snapshot to a replica, in a format that it can load.
+
+use std::io::{self, Write};
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_connections::clients::Client;
+use aryavarth_connections::session::Announced;
+use aryavarth_keyspace::Data;
+use aryavarth_settings::ReplicaFormat;
+use aryavarth_types::rdb::Format;
+
+use super::modules;
+use crate::psync::primary::feed::Phase;
+use crate::psync::primary::state::Primary;
+use crate::rdb_files::{Dump, Pieces, Survey};
+use crate::server::build::random_id;
+
+/// Time between two signs of life while a snapshot is measured.
+const HEARTBEAT: Duration = Duration::from_secs(1);
+/// Time for a refusal to reach the replica, before its connection is closed.
+const REFUSAL_DELAY: Duration = Duration::from_secs(1);
+
+/// The oldest format that keeps all data, or the one that the operator has chosen.
+///
+/// # Errors
+/// If the replica may not be able to load it. The replica has got the reason then.
+pub(super) fn format(
+    data: &Data,
+    announced: Announced,
+    dump: &Dump,
+    to: &mut Pieces<'_>,
+) -> io::Result<Format> {
+    let (config, mut heartbeat) = (data.config().current(), Counter::new(to));
+    let Survey { field_deadlines: count, module_values, producers } =
+        dump.survey(|| heartbeat.beat())?;
+    if module_values > 0 && !modules::are_accepted(&config, announced) {
+        let text = format!(
+            "the replica may lose values of module types such as Bloom filters (count: {module_values}). If it \
+             has the modules, set `replicas-have-modules yes` on the primary; otherwise remove these keys"
+        );
+        return refuse(data, text, to);
+    }
+    let newest = match config.replica_format {
+        ReplicaFormat::Redis6 => return Ok(Format::Redis6),
+        ReplicaFormat::Redis7 => return Ok(Format::Redis7),
+        ReplicaFormat::Redis7_4 | ReplicaFormat::Redis8_6 => {
+            announced.format.or(Some(Format::Redis7_4))
+        }
+        ReplicaFormat::Auto => announced.format,
+    };
+    if producers > 0 {
+        if modules::Features::of_replica(&config, announced).producers {
+            return Ok(Format::Redis8_6);
+        }
+        let text = format!(
+            "the replica may lose idempotent producers (streams: {producers}). On the primary, set \
+             `replica-format redis-8.6` if all replicas are Redis 8.6 or later, or `replica-format redis-7` to \
+             accept the loss"
+        );
+        return refuse(data, text, to);
+    }
+    if let Some(format) = if count == 0 { Some(Format::Redis7) } else { newest } {
+        return Ok(format);
+    }
+    let text = format!(
+        "the replica may lose deadlines of hash fields (count: {count}), as only Redis 8 and Valkey 9 announce \
+         that they keep them. On the primary, set `replica-format redis-7.4` if the replica is Redis 7.4, or \
+         `replica-format redis-7` to accept the loss"
+    );
+    refuse(data, text, to)
+}
+
+fn refuse(data: &Data, text: String, to: &mut Pieces<'_>) -> io::Result<Format> {
+    write!(to, "-ERR {text}\r\n")?;
+    to.flush()?;
+    data.shutdown().is_requested_within(REFUSAL_DELAY);
+    Err(io::Error::other(text))
+}
+
+/// Returns the number of keys. The stream continues in `database`.
+pub(super) fn send(
+    primary: &Primary,
+    client: &Client,
+    announced: Announced,
+    (dump, format, database): (&Dump, Format, u64),
+    to: &mut Pieces<'_>,
+) -> io::Result<u64> {
+    let database = database.to_string();
+    let settings = [("repl-stream-db", database.as_str())];
+    if !announced.finds_end {
+        let mut counter = Counter::new(to);
+        dump.write_rdb(&mut counter, format, &settings)?;
+        let length = counter.bytes;
+        write!(to, "${length}\r\n")?;
+        let written = dump.write_rdb(&mut *to, format, &settings)?;
+        primary.feed.end_snapshot(client.id(), Phase::Online);
+        return Ok(written.keys);
+    }
+    let mark = random_id().map_err(io::Error::other)?;
+    write!(to, "$EOF:{mark}\r\n")?;
+    let written = dump.write_rdb(&mut *to, format, &settings)?;
+    // The replica finds the mark only at the end of what it reads, so nothing may follow yet.
+    primary.feed.end_snapshot(client.id(), Phase::Loading);
+    to.write_all(mark.as_bytes())?;
+    Ok(written.keys)
+}
+
+/// Counts bytes, and shows a replica by empty lines that the server is alive.
+pub(super) struct Counter<'r, W> {
+    bytes: u64,
+    replica: &'r mut W,
+    last_beat: Duration,
+}
+
+impl<'r, W: Write> Counter<'r, W> {
+    pub fn new(replica: &'r mut W) -> Self {
+        Counter { bytes: 0, replica, last_beat: clock::monotonic() }
+    }
+
+    fn beat(&mut self) -> io::Result<()> {
+        let now = clock::monotonic();
+        if now.saturating_sub(self.last_beat) >= HEARTBEAT {
+            self.last_beat = now;
+            self.replica.write_all(b"\n")?;
+            self.replica.flush()?;
+        }
+        Ok(())
+    }
+}
+
+impl<W: Write> Write for Counter<'_, W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.bytes += bytes.len() as u64;
+        self.beat().map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

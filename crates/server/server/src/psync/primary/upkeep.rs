@@ -1,0 +1,142 @@
+//! The thread that serves all replicas: it answers `WAIT`, sends `PING`, describes expiries, and disconnects
+//! replicas. It starts with the first replica, or the first wait for one.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_connections::net::{JobDone, Message};
+use aryavarth_connections::notify::expired_keys;
+use aryavarth_keyspace::Data;
+use aryavarth_keyspace::bookkeeping::Bookkeeping;
+use aryavarth_resp::cmd;
+use aryavarth_write_path::BatchId;
+
+use super::{TICK, led_term};
+use crate::psync::primary::feed::{Feed, Wait};
+use crate::server::Server;
+
+/// Interval between checks of what sends no notification: commits, and further expired keys.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Starts the thread, unless it runs.
+pub(crate) fn start(server: &Arc<Server>) -> io::Result<()> {
+    let mut thread = server.primary.upkeep.lock();
+    if thread.is_none() {
+        let server = Arc::clone(server);
+        let builder = std::thread::Builder::new().name("aryavarth-feed".to_owned());
+        *thread = Some(builder.spawn(move || run(&server))?);
+    }
+    Ok(())
+}
+
+fn run(server: &Server) {
+    let now = clock::monotonic();
+    let mut checks = Checks { last_check: now, last_ping: now, charged: 0 };
+    let (mut waits, mut timeout) = (Vec::new(), TICK);
+    while !server.data.shutdown().is_closing() {
+        waits.extend(server.primary.feed.await_news(timeout));
+        answer_waits(server, &mut waits);
+        checks.run_if_due(server);
+        store_messages(&server.data, &server.primary.feed);
+        let (has_more, now) =
+            (expired_keys::describe_some(&server.data, &server.notifier), clock::monotonic());
+        let pauses = waits.iter().map(|wait| match wait.offset {
+            None => POLL_INTERVAL,
+            Some(_) => wait.until.map_or(TICK, |until| until.saturating_sub(now)),
+        });
+        timeout = pauses.fold(if has_more { POLL_INTERVAL } else { TICK }, Duration::min);
+    }
+    waits.extend(server.primary.feed.await_news(Duration::ZERO));
+    answer_waits(server, &mut waits);
+}
+
+/// Commits the messages of a stored feed. Those that arrive meanwhile share the next batch.
+fn store_messages(data: &Data, feed: &Feed) {
+    if feed.has_messages()
+        && let Some(mut state) = feed.lock_queue(data)
+        // `SWAPDB` allows no other write of the stream's head.
+        && !state.locks().cover_all()
+        && let Some(note) = feed.take_messages()
+    {
+        let batch = Bookkeeping::propose(data, state, |it| it.propose_head(vec![note]));
+        if let Err(error) = batch.commit(data) {
+            tracing::debug!(%error, "messages for replicas lost");
+        }
+    }
+}
+
+/// Answers the clients whose wait is over, and removes them.
+fn answer_waits(server: &Server, waits: &mut Vec<Wait>) {
+    let is_complete = |batch: &BatchId| server.data.is_complete(*batch);
+    let (now, mut must_ask) = (clock::monotonic(), false);
+    waits.retain_mut(|wait| {
+        let is_new = wait.offset.is_none() && wait.written.iter().all(is_complete);
+        if is_new {
+            wait.offset = Some(server.primary.feed.changed_until());
+        }
+        // After `REPLICAOF`, a snapshot may replace the writes, whatever a replica acknowledges.
+        let is_demoted = server.replica.refuses_writes();
+        let offset = wait.offset.filter(|_| !is_demoted);
+        let count = offset.map(|offset| server.primary.feed.count_having(offset));
+        let is_over = is_demoted
+            || count.is_some_and(|count| count >= wait.wanted)
+            || wait.until.is_some_and(|until| now >= until)
+            || server.data.shutdown().is_closing();
+        if is_over {
+            let (client, reply) = (wait.client.id(), format!(":{}\r\n", count.unwrap_or(0)).into());
+            let done = JobDone { client, reply, depends: None, unfinished: None, may_retry: false };
+            server.workers.all()[wait.client.worker()].send(Message::Done(done));
+        }
+        must_ask |= is_new && !is_over;
+        !is_over && server.clients.get(wait.client.id()).is_some()
+    });
+    if must_ask {
+        server.primary.feed.ask_replicas();
+    }
+}
+
+/// What is done several times a second. Times are those of the monotonic clock.
+struct Checks {
+    last_check: Duration,
+    last_ping: Duration,
+    /// Bytes of the backlog that count as memory of clients.
+    charged: usize,
+}
+
+impl Checks {
+    fn run_if_due(&mut self, server: &Server) {
+        let now = clock::monotonic();
+        if now.saturating_sub(self.last_check) < TICK {
+            return;
+        }
+        self.last_check = now;
+        let was_on = server.primary.feed.is_on();
+        server.primary.feed.set_term(led_term(server.replicated.as_ref()));
+        server.catalog.describe(&server.data, &server.primary);
+        let budget = server.data.memory().budget(server.config.hot().clients_memory());
+        let checked = server.primary.feed.check(budget.limit);
+        if was_on && !server.primary.feed.is_on() {
+            server.notifier.switch();
+        }
+        // The thread of such a replica may wait until the replica reads.
+        for (client, why) in checked.dropped {
+            if !client.flags().killed.load(Ordering::Relaxed) {
+                tracing::warn!(replica = client.origin().peer(), why, "replica dropped");
+                server.workers.kill(&client);
+            }
+        }
+        server.data.memory().change(self.charged, checked.excess);
+        self.charged = checked.excess;
+        let is_due =
+            now.saturating_sub(self.last_ping) >= server.primary.feed.settings().ping_period;
+        if is_due || !checked.has_replicas {
+            self.last_ping = now;
+        }
+        if is_due && checked.has_replicas {
+            server.primary.feed.signal(&cmd("PING").packed());
+        }
+    }
+}

@@ -1,0 +1,290 @@
+//! Connects to a master, and loads its snapshot unless it continues the `stream` where the data is.
+//!
+//! If this server has refused a command, its data differs from that of the source, and only a new snapshot helps.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth::Term;
+use aryavarth_client::{ConnectionError, RdbLength};
+use aryavarth_settings::{LiveConfig, Switch};
+use aryavarth_topology::{Database, group_name};
+use aryavarth_types::append_only::CommandsError;
+use aryavarth_types::rdb::RdbError;
+
+use super::expiry::Pace;
+use super::ledger::Ledger;
+use super::link::{Answer, Beat, Conversation, Input, Link};
+use super::room::Needed;
+use super::round::Round;
+use super::stream::Stream;
+use super::{LinkState, Master, cluster_mark, snapshot};
+use crate::proxy::replay::{self, Duty};
+use crate::proxy::replicated::SHARD;
+use crate::psync::position::{Fit, Position};
+use crate::rdb_files::{Flushes, Refused, cause_of};
+use crate::server::Server;
+
+/// Time between two attempts to connect.
+pub(super) const PAUSE: Duration = Duration::from_secs(1);
+
+/// Why a connection has ended.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    /// The next connection goes on.
+    #[error("{0}")]
+    Broken(String),
+    /// The data here differs from that of the source, so the next connection needs a snapshot.
+    #[error("{0}")]
+    Differs(String),
+    /// This server cannot write now. It has applied nothing after the command that it has refused.
+    #[error("its commands were not applied: {0}")]
+    Unable(String),
+    /// The disk or the index has no room for the snapshot beside the old data. Alone, it needs about this much.
+    #[error("disk or index full: its snapshot needs about {} bytes and {} entries", needed.bytes, needed.records)]
+    NoRoom { needed: Needed },
+    /// New snapshots are needed, although nothing was refused.
+    #[error("{0}")]
+    Outdated(&'static str),
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Failure {
+        Failure::Broken(match error.kind() {
+            io::ErrorKind::UnexpectedEof => "it has closed the connection".to_owned(),
+            _ => error.to_string(),
+        })
+    }
+}
+
+impl From<ConnectionError> for Failure {
+    fn from(error: ConnectionError) -> Failure {
+        io::Error::from(error).into()
+    }
+}
+
+impl From<RdbError> for Failure {
+    fn from(error: RdbError) -> Failure {
+        match error {
+            RdbError::Io(error) => error.into(),
+            RdbError::Truncated { .. } => io::Error::from(io::ErrorKind::UnexpectedEof).into(),
+            error => Failure::Differs(format!("its snapshot cannot be read: {error}")),
+        }
+    }
+}
+
+impl From<CommandsError> for Failure {
+    fn from(error: CommandsError) -> Failure {
+        match error {
+            CommandsError::Io(error) => error.into(),
+            // The rest of the command comes again.
+            CommandsError::Truncated { .. } => io::Error::from(io::ErrorKind::UnexpectedEof).into(),
+            error => Failure::Differs(format!("its stream cannot be read: {error}")),
+        }
+    }
+}
+
+/// Whether an error says that the disk is full.
+pub(super) fn is_disk_full(error: &str) -> bool {
+    cause_of(error) == "MISCONF"
+}
+
+/// Whether an error says that the disk or the index is full. A source is never refused for `maxmemory`.
+pub(super) fn lacks_room(error: &str) -> bool {
+    is_disk_full(error) || cause_of(error) == "OOM"
+}
+
+/// Follows one master.
+pub(super) struct Follower<'r> {
+    round: &'r Round<'r>,
+    master: &'r Arc<Master>,
+    /// The number of the master in its round, from 0.
+    number: usize,
+    has_had_snapshot: bool,
+    /// The place in the stream up to which all is applied.
+    position: Option<Position>,
+}
+
+/// The duty of the node that follows a source.
+struct AsReplica<'r> {
+    server: &'r Server,
+    master: &'r Master,
+    term: Option<Term>,
+}
+
+impl Duty for AsReplica<'_> {
+    fn check(&self) -> Result<(), String> {
+        match self.server.cluster.as_deref().is_none_or(|it| cluster_mark::leads(it, self.term)) {
+            true => Ok(()),
+            false => Err(format!("this node does not lead {}", group_name(SHARD))),
+        }
+    }
+
+    fn has_ended(&self) -> bool {
+        self.master.end.is_given()
+    }
+}
+
+/// Checks the outcome of a flush. Fails if a command was refused, unless the operator skips such commands.
+pub(super) fn check_flush(
+    config: &LiveConfig,
+    outcome: io::Result<Vec<Refused>>,
+) -> Result<(), Failure> {
+    let unknown = |error| Failure::Differs(format!("its commands were not applied: {error}"));
+    // The first refusal counts, as it causes the later ones.
+    for refused in outcome.map_err(unknown)? {
+        match cause_of(&refused.error) {
+            _ if refused.is_lasting() => check(config, &[refused])?,
+            "UNKNOWN" => return Err(unknown(io::Error::other(refused.error))),
+            _ => return Err(Failure::Unable(refused.error)),
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn check(config: &LiveConfig, refused: &[Refused]) -> Result<(), Failure> {
+    for Refused { offset, error } in refused {
+        if config.current().skip_unreadable == Switch::No {
+            return Err(Failure::Differs(format!(
+                "this server refuses what is at offset {offset}: {error}; to go on without it, set skip-unreadable"
+            )));
+        }
+        tracing::warn!(offset, error, "skipped");
+    }
+    Ok(())
+}
+
+impl<'r> Follower<'r> {
+    pub fn new(round: &'r Round<'r>, master: &'r Arc<Master>, number: usize) -> Follower<'r> {
+        let position = round.ledger().and_then(Ledger::position);
+        let position = position.filter(|position| position.fit < Fit::Diverged);
+        Follower { round, master, number, has_had_snapshot: false, position }
+    }
+
+    /// Follows the master until the thread must end.
+    ///
+    /// # Errors
+    /// Why another round is needed.
+    pub fn run(mut self) -> Result<(), Failure> {
+        loop {
+            let outcome = self.connect();
+            self.master.set_link(LinkState::Broken);
+            if let Some(ledger) = self.round.ledger() {
+                ledger.end_connection();
+                ledger.store(&self.round.server.data);
+            }
+            match outcome {
+                _ if self.master.end.is_given() => return Ok(()),
+                // The end of the round discards what is staged.
+                Err(error) if self.round.is_loading() => return Err(error),
+                Err(Failure::Broken(error)) => {
+                    let (source, again_after) = (self.master.address(), PAUSE.as_secs());
+                    tracing::warn!(%source, error, again_after, "source lost");
+                    *self.round.following.failure.lock() = Some(error);
+                }
+                outcome => outcome?,
+            }
+            if self.master.end.pause(PAUSE) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Follows the master until the connection breaks.
+    fn connect(&mut self) -> Result<(), Failure> {
+        let Round { server, following, .. } = self.round;
+        let pace = Pace::new(Arc::clone(&server.data));
+        let mut input =
+            Link::open(self.master, &server.config.current(), pace, server.stats.replication())?;
+        // Redis waits for some seconds before it begins a snapshot.
+        *following.failure.lock() = None;
+        let asked = self.position.as_ref().map(|it| (&*it.id, it.offset));
+        let outcome = match input.request_stream(asked)? {
+            Answer::Snapshot { .. } if self.has_had_snapshot && self.round.masters > 1 => {
+                Err(Failure::Outdated("a master of its cluster cannot continue its stream"))
+            }
+            Answer::Snapshot { id, offset } => {
+                self.position = None;
+                self.load(&mut input, Position::new(&id, offset))
+            }
+            Answer::Rest { id } => self.resume(id),
+        };
+        let position = outcome.map_err(|failure| self.without_resumption(failure))?;
+        let mut status = self.master.status.lock();
+        (status.history, status.offset) = (Some(position.id.to_string()), Some(position.offset));
+        drop(status);
+        let duty = AsReplica { server, master: self.master, term: following.term };
+        let position = self.position.insert(position);
+        let applier = replay::applier(server, Database::FIRST, duty)?;
+        self.master.set_link(LinkState::Connected);
+        let stream =
+            Stream::new(self.round, (&**self.master, self.number), input, applier, position);
+        match stream.run() {
+            Err(failure) if self.round.ledger().is_none() => Err(self.without_resumption(failure)),
+            outcome => outcome,
+        }
+    }
+
+    /// The failure if the next attempt needs a snapshot. Such attempts must be rare, to spare the source.
+    fn without_resumption(&self, failure: Failure) -> Failure {
+        match failure {
+            Failure::NoRoom { .. } if self.round.ledger().is_some() => failure,
+            Failure::Unable(_) | Failure::NoRoom { .. } => Failure::Differs(failure.to_string()),
+            failure => failure,
+        }
+    }
+
+    /// Receives the snapshot that begins at `position`, and then replaces the data by it.
+    fn load(&mut self, input: &mut Input, position: Position) -> Result<Position, Failure> {
+        let (server, master) = (self.round.server, self.master);
+        let length = input.snapshot_length()?;
+        master.set_link(LinkState::Loading);
+        let bytes = if let RdbLength::Bytes(bytes) = length { Some(bytes) } else { None };
+        tracing::info!(source = %master.address(), bytes, "receiving the snapshot of a Redis");
+        input.get_mut().set_beat(Beat::Line);
+        self.has_had_snapshot = true;
+        let staging = self.round.begin_snapshot(master, || _ = input.get_mut().send_beat())?;
+        let (database, Flushes { has_search }) =
+            snapshot::stage(server, &staging, &master.address(), (input, length))?;
+        let position = Position { database, has_search, ..position };
+        if let Some(ledger) = self.round.ledger() {
+            ledger.expect_snapshot(&server.data, position.clone());
+        }
+        // The replacement goes on if the master has left.
+        self.round.end_snapshot(master, || _ = input.get_mut().send_beat())?;
+        self.begin_at(&position);
+        Ok(position)
+    }
+
+    /// Goes on where the data is. The master has a new `id` after a failover or a restart.
+    fn resume(&self, id: Option<String>) -> Result<Position, Failure> {
+        let never_began = || Failure::Broken("it continues a stream that never began".to_owned());
+        let mut position = self.position.clone().ok_or_else(never_began)?;
+        let new_id = id.filter(|id| **id != *position.id);
+        if new_id.is_some() && position.fit != Fit::Exact {
+            self.round.ledger().into_iter().for_each(Ledger::diverge);
+            return Err(Failure::Outdated(
+                "its new history may lack a command that has begun here",
+            ));
+        }
+        self.begin_at(&position);
+        if let Some(id) = new_id {
+            self.round.server.primary.feed.rename(&position, &id);
+            position.id = id.into();
+            self.begin_at(&position);
+        }
+        tracing::info!(source = %self.master.address(), offset = position.offset, "following again");
+        Ok(position)
+    }
+
+    /// Records where the data is, for restarts and for the replicas of this server.
+    fn begin_at(&self, position: &Position) {
+        let server = self.round.server;
+        if let Some(ledger) = self.round.ledger() {
+            ledger.begin(&server.data, position.clone());
+            server.primary.feed.relay(position);
+            server.notifier.switch();
+        }
+    }
+}

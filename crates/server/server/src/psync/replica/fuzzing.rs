@@ -1,0 +1,76 @@
+//! A source whose answers a fuzzer chooses.
+
+use std::io::{self, Cursor, Read, Write};
+use std::sync::Arc;
+
+use aryavarth_keyspace::Data;
+use aryavarth_settings::LiveConfig;
+use aryavarth_types::append_only::Commands;
+use aryavarth_types::rdb::RdbReader;
+
+use super::discovery::{Contact, Discovery};
+use super::expiry::Pace;
+use super::link::{Answer, Conversation, Link};
+use super::{Master, Source};
+use crate::rdb_files::commands_for;
+
+/// Answers in short pieces, whatever it is asked.
+struct Recorded(Cursor<Vec<u8>>);
+
+impl Read for Recorded {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        (&mut self.0).take(61).read(into)
+    }
+}
+
+impl Write for Recorded {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn source() -> Source {
+    Source { host: "source".to_owned(), port: 6379 }
+}
+
+/// The number of masters that a source with these answers names.
+pub(crate) fn discover(config: &LiveConfig, answers: &[u8]) -> usize {
+    let stream = Box::new(Recorded(Cursor::new(answers.to_vec())));
+    let contact = Contact::over(stream, source().host);
+    let masters = Discovery::new(&source()).masters_by(Ok(contact), &config.current());
+    masters.map_or(0, |masters| masters.len())
+}
+
+/// The commands of the snapshot and of the stream of a master, and their number.
+pub(crate) fn follow(data: &Arc<Data>, answers: &[u8]) -> Option<(Vec<u8>, u64)> {
+    let stream = Box::new(Recorded(Cursor::new(answers.to_vec())));
+    let master = Arc::new(Master::new(source(), String::new()));
+    let pace = Pace::new(Arc::clone(data));
+    let mut input =
+        Link::over(stream, &master, &data.config().current(), pace, &Arc::default()).ok()?;
+    let (mut packed, mut count, mut start) = (Vec::new(), 0, 0);
+    if let Answer::Snapshot { offset, .. } = input.request_stream(None).ok()? {
+        let length = input.snapshot_length().ok()?;
+        let mut snapshot = RdbReader::open_base(&mut input, 1 << 16).ok()?;
+        while let Some(item) = snapshot.read().ok()? {
+            for command in commands_for(item).ok()? {
+                command.pack_into(&mut packed);
+                count += 1;
+            }
+        }
+        input.snapshot_end(length).ok()?;
+        start = offset;
+    }
+    let mut commands = Commands::new(&mut input, start);
+    while let Ok(read @ 1..) = commands.read(&mut packed) {
+        count += read;
+    }
+    // As after a broken connection.
+    let position = ("id", commands.offset());
+    let _ = input.request_stream(Some(position));
+    Some((packed, count))
+}

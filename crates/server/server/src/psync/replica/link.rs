@@ -1,0 +1,296 @@
+//! The connection to a master, as a replica of Redis has it.
+//!
+//! ```text
+//!  PING, AUTH, REPLCONF …    ─▶
+//!  PSYNC id offset           ─▶
+//!                            ◀─  +FULLRESYNC id offset, $length, snapshot     or  +CONTINUE [id]
+//!                            ◀─  commands
+//!  REPLCONF ACK offset       ─▶  each second, and when the source asks
+//! ```
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_client::{Connection, Login, RdbLength};
+use aryavarth_connections::stats::ReplicationStats;
+use aryavarth_resp::{Command, cmd};
+use aryavarth_settings::Config;
+
+use super::expiry::Pace;
+use super::follow::Failure;
+use super::transport::{self, Transport};
+use super::{LinkState, Master};
+
+/// Interval between signs of life.
+const BEAT: Duration = Duration::from_secs(1);
+/// Longest wait for bytes. Then the link sends what is due, and advances the expiry clock.
+const READ_TIMEOUT: Duration = Duration::from_millis(100);
+/// After this time without a byte, the expiry clock stops: the network may hold back commands.
+const LONGEST_SILENCE: Duration = Duration::from_secs(60);
+const BUFFER: usize = 256 << 10;
+
+/// What the link sends each second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Beat {
+    Nothing,
+    /// An empty line, while the snapshot is loaded.
+    Line,
+    /// The number of bytes of the stream that were applied.
+    Offset(u64),
+}
+
+pub(super) type Input = Connection<Link>;
+
+pub(super) struct Link {
+    stream: Box<dyn Transport>,
+    master: Arc<Master>,
+    stats: Arc<ReplicationStats>,
+    /// Time after which a silent source counts as unreachable.
+    timeout: Duration,
+    last_read: Duration,
+    last_beat: Duration,
+    beat: Beat,
+    pace: Pace,
+    /// Whether all that was read is applied.
+    is_applied: bool,
+}
+
+/// What the source sends after `PSYNC`.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Answer {
+    /// A snapshot, and then the stream from `offset` on.
+    Snapshot { id: String, offset: u64 },
+    /// The rest of the stream. The source may have a new id.
+    Rest { id: Option<String> },
+}
+
+impl Link {
+    /// Connects and logs in.
+    pub fn open(
+        master: &Arc<Master>,
+        config: &Config,
+        pace: Pace,
+        stats: &Arc<ReplicationStats>,
+    ) -> Result<Input, Failure> {
+        master.set_link(LinkState::Connecting);
+        let keep = |socket| master.status.lock().socket = Some(socket);
+        let stream = transport::connect(&master.address(), config, READ_TIMEOUT, keep)?;
+        if master.end.is_given() {
+            // The signal may have come before there was a socket to shut down.
+            return Err(io::Error::from(ErrorKind::ConnectionAborted).into());
+        }
+        Link::over(stream, master, config, pace, stats)
+    }
+
+    /// Logs in on a new connection.
+    pub fn over(
+        stream: Box<dyn Transport>,
+        master: &Arc<Master>,
+        config: &Config,
+        pace: Pace,
+        stats: &Arc<ReplicationStats>,
+    ) -> Result<Input, Failure> {
+        let now = clock::monotonic();
+        let link = Link {
+            stream,
+            master: Arc::clone(master),
+            stats: Arc::clone(stats),
+            timeout: config.repl_timeout.duration(),
+            last_read: now,
+            last_beat: now,
+            beat: Beat::Nothing,
+            pace,
+            is_applied: false,
+        };
+        let mut input = Connection::with_capacity(BUFFER, link);
+        let port = if config.port == 0 { config.tls_port } else { config.port };
+        let announced = Some(config.replica_announce_port).filter(|port| *port > 0);
+        input.greet(login(config), announced.unwrap_or(port))?;
+        let host = config.replica_announce_ip.as_str();
+        if !host.is_empty() {
+            input.ask_line(&cmd("REPLCONF").arg("ip-address").arg(host))?;
+        }
+        Ok(input)
+    }
+
+    pub fn set_beat(&mut self, beat: Beat) {
+        self.beat = beat;
+    }
+
+    /// Records that all commands that were read are applied.
+    pub fn note_applied(&mut self) {
+        self.is_applied = true;
+    }
+
+    /// Sends a sign of life now.
+    pub fn send_beat(&mut self) -> io::Result<()> {
+        self.last_beat = clock::monotonic();
+        match self.beat {
+            Beat::Nothing => Ok(()),
+            Beat::Line => self.stream.write_all(b"\n"),
+            Beat::Offset(offset) => {
+                self.stream.write_all(&cmd("REPLCONF").arg("ACK").number(offset).packed())
+            }
+        }
+    }
+}
+
+impl Write for Link {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.stream.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.stream.flush()
+    }
+}
+
+impl Read for Link {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let now = clock::monotonic();
+            if now.saturating_sub(self.last_beat) >= BEAT {
+                self.send_beat()?;
+            }
+            if self.is_applied && now.saturating_sub(self.last_read) < LONGEST_SILENCE {
+                self.pace.note_applied(&self.master);
+            }
+            match self.stream.read(into) {
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) =>
+                {
+                    if self.master.end.is_given() {
+                        return Ok(0);
+                    }
+                    if clock::monotonic().saturating_sub(self.last_read) > self.timeout {
+                        return Err(io::Error::new(ErrorKind::TimedOut, "the source is silent"));
+                    }
+                }
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                read => {
+                    self.is_applied = false;
+                    if read.as_ref().is_ok_and(|count| *count == into.len()) {
+                        self.pace.note_backlog();
+                    }
+                    self.last_read = clock::monotonic();
+                    self.master.status.lock().last_read = self.last_read;
+                    return read.inspect(|count| self.stats.add_received(*count as u64));
+                }
+            }
+        }
+    }
+}
+
+/// The conversation before the stream.
+pub(super) trait Conversation {
+    fn greet(&mut self, login: Option<Command>, port: u16) -> Result<(), Failure>;
+
+    /// Asks for the stream behind `position`: the source's id and the number of bytes that are here.
+    fn request_stream(&mut self, position: Option<(&str, u64)>) -> Result<Answer, Failure>;
+
+    /// The header of a snapshot.
+    fn snapshot_length(&mut self) -> Result<RdbLength, Failure>;
+
+    /// Reads what follows a snapshot with this header.
+    fn snapshot_end(&mut self, length: RdbLength) -> Result<(), Failure>;
+}
+
+impl Conversation for Input {
+    fn greet(&mut self, login: Option<Command>, port: u16) -> Result<(), Failure> {
+        let pong = self.ask_line(&cmd("PING"))?;
+        if let Some(login) = login {
+            let reply = self.ask_line(&login)?;
+            if reply.starts_with('-') {
+                return Err(refused(&reply));
+            }
+        } else if pong.starts_with("-NOAUTH") {
+            return Err(needs_password());
+        } else if pong.starts_with('-') {
+            return Err(refused(&pong));
+        }
+        // Old releases may not know these.
+        self.ask_line(&cmd("REPLCONF").arg("listening-port").number(port.into()))?;
+        self.ask_line(&"REPLCONF capa eof capa psync2 capa module-types".split(' ').collect())?;
+        // Valkey sends deadlines of hash fields only to a replica that reads its format.
+        self.ask_line(&cmd("REPLCONF").arg("version").arg("9.0.0"))?;
+        Ok(())
+    }
+
+    fn request_stream(&mut self, position: Option<(&str, u64)>) -> Result<Answer, Failure> {
+        let psync = match position {
+            Some((id, offset)) => cmd("PSYNC").arg(id).number(offset + 1),
+            None => cmd("PSYNC").arg("?").arg("-1"),
+        };
+        let reply = self.ask_line(&psync)?;
+        answer(&reply).ok_or_else(|| refused(&reply))
+    }
+
+    fn snapshot_length(&mut self) -> Result<RdbLength, Failure> {
+        let header = self.line()?;
+        RdbLength::parse(&header).ok_or_else(|| refused(&header))
+    }
+
+    fn snapshot_end(&mut self, length: RdbLength) -> Result<(), Failure> {
+        let RdbLength::Until(end) = length else { return Ok(()) };
+        let mut found = vec![0; end.len()];
+        self.read_exact(&mut found)?;
+        if found != end {
+            return Err(Failure::Differs("its snapshot has a wrong end".to_owned()));
+        }
+        Ok(())
+    }
+}
+
+fn answer(reply: &str) -> Option<Answer> {
+    let mut words = reply.split(' ');
+    match words.next()? {
+        "+FULLRESYNC" => {
+            let id = words.next().filter(is_id)?.to_owned();
+            // Signed as in Redis, so that the stream cannot overflow it.
+            let offset: i64 = words.next()?.parse().ok()?;
+            Some(Answer::Snapshot { id, offset: offset.try_into().ok()? })
+        }
+        "+CONTINUE" => match words.next() {
+            Some(id) if !is_id(&id) => None,
+            id => Some(Answer::Rest { id: id.map(str::to_owned) }),
+        },
+        _ => None,
+    }
+}
+
+/// Each batch stores the id, and `INFO` shows it. Redis has 40 hexadecimal digits.
+fn is_id(word: &&str) -> bool {
+    (1..=64).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_alphanumeric())
+}
+
+/// The command that logs in at the source, if there is a password.
+pub(super) fn login(config: &Config) -> Option<Command> {
+    let user = Some(config.masteruser.as_str().to_owned()).filter(|user| !user.is_empty());
+    config.masterauth.reveal().map(|password| Login { user, password: password.into() }.command())
+}
+
+pub(super) fn needs_password() -> Failure {
+    Failure::Broken("it needs a password: set `masterauth`".to_owned())
+}
+
+pub(super) fn refused(reply: &str) -> Failure {
+    Failure::Broken(format!("it answers: {}", reply.trim_start_matches('-')))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answers_of_all_releases_are_understood() {
+        let snapshot = Answer::Snapshot { id: "ab".to_owned(), offset: 14 };
+        assert_eq!(answer("+FULLRESYNC ab 14"), Some(snapshot));
+        assert_eq!(answer("+CONTINUE"), Some(Answer::Rest { id: None }));
+        assert_eq!(answer("+CONTINUE cd"), Some(Answer::Rest { id: Some("cd".to_owned()) }));
+        for other in ["-NOMASTERLINK Can't SYNC", "-LOADING …", "+FULLRESYNC ab", "+OK"] {
+            assert_eq!(answer(other), None);
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! This server as a replica of a Redis: `REPLICAOF host port`. So an application moves here without downtime.
+//!
+//! ```text
+//!                            ┌─ snapshot ─┐
+//!  each master ─▶ link ─▶ follow          ├─▶ own connection, or the leaders of `shards`     clients can only read
+//!                            └─ commands ─┘
+//!              ◀─ each second: how much of the stream is durable here
+//! ```
+//!
+//! `discovery` finds the masters behind a Sentinel or in a cluster, and a `round` follows all of them. Their
+//! `snapshot`s are one [replacement](crate::replacement) of the data. A single server follows what its setting `replicaof`
+//! says. Its `ledger` stores the offset with the writes. A cluster has a mark in its topology, on which the `supervisor` of each node acts.
+
+mod cluster_mark;
+mod discovery;
+mod expiry;
+mod follow;
+#[cfg(feature = "simulation")]
+pub(crate) mod fuzzing;
+mod indexes;
+pub(crate) mod ledger;
+mod link;
+mod room;
+mod round;
+pub(crate) mod sentinels;
+mod snapshot;
+pub(crate) mod state;
+mod stream;
+pub(crate) mod supervisor;
+mod transport;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
+
+use aryavarth::Term;
+use aryavarth_connections::clients::{Clients, UnblockReply};
+use aryavarth_connections::net::Workers;
+use aryavarth_keyspace::Data;
+use aryavarth_keyspace::error::{CommandError, CommandResult, LOADING};
+
+use crate::psync::position::{Fit, Position};
+use crate::psync::primary::succession;
+use crate::psync::replica::state::Replica;
+use crate::replacement;
+use crate::server::Server;
+
+pub(crate) use crate::psync::replica::state::{Following, LinkState, Master, Source};
+
+/// Makes a single server a replica of the source in its settings. Must be called before clients are served.
+pub(crate) fn prepare(server: &Server, source: Source) {
+    server.replica.refuses_writes.store(true, Ordering::Relaxed);
+    if let Some(position) = Position::stored(&server.data) {
+        match position.fit {
+            Fit::Exact => server.primary.feed.relay(&position),
+            Fit::Emptied => replacement::withhold(server),
+            Fit::Begun | Fit::Diverged => {}
+        }
+        server.replica.ledger.begin(&server.data, position);
+    } else {
+        server.data.expiry_clock().set(0);
+    }
+    set_source(server, source, None);
+}
+
+/// Begins to follow the source of [`prepare`], unless a client has sent `REPLICAOF` since.
+///
+/// # Errors
+/// If there are too many threads.
+pub(crate) fn resume(server: &Arc<Server>) -> io::Result<()> {
+    let mut thread = server.replica.thread.lock();
+    if let Some(following) = server.replica.following().filter(|_| thread.is_none())
+        && !server.data.shutdown().is_requested()
+    {
+        *thread = Some(spawn(server, following)?);
+    }
+    Ok(())
+}
+
+fn start(
+    server: &Arc<Server>,
+    thread: &mut Option<JoinHandle<()>>,
+    source: Source,
+    term: Option<Term>,
+) -> io::Result<()> {
+    *thread = Some(spawn(server, set_source(server, source, term))?);
+    Ok(())
+}
+
+fn set_source(server: &Server, source: Source, term: Option<Term>) -> Arc<Following> {
+    let following = Arc::new(Following::new(source, term));
+    expiry::hold(&server.data);
+    *server.replica.following.lock() = Some(Arc::clone(&following));
+    following
+}
+
+fn spawn(server: &Arc<Server>, following: Arc<Following>) -> io::Result<JoinHandle<()>> {
+    let server = Arc::clone(server);
+    let builder = std::thread::Builder::new().name("aryavarth-replica".to_owned());
+    builder.spawn(move || round::run(&server, &following))
+}
+
+/// What `REPLICAOF` asks for.
+#[derive(Clone)]
+pub(crate) enum Order {
+    /// The data is replaced by a snapshot, unless the source can continue its history.
+    Follow(Source),
+    /// `NO ONE`: clients can write. A snapshot that is still arriving is dropped.
+    End,
+    /// `KEEP DATA`: the same, but refused while a snapshot is incomplete.
+    EndIfWhole,
+}
+
+const INCOMPLETE: CommandError = CommandError::text(
+    "TRYAGAIN A snapshot is being loaded, so the server still follows its source",
+);
+
+/// # Errors
+/// If the data of a Redis is being loaded from files.
+pub(crate) fn replica_of(server: &Arc<Server>, order: Order) -> CommandResult {
+    match (&server.cluster, order) {
+        (Some(cluster), order) => supervisor::replica_of(server, cluster, &order),
+        (None, Order::Follow(source)) => follow(server, source),
+        (None, order) => make_independent(server, &order),
+    }
+}
+
+fn follow(server: &Arc<Server>, source: Source) -> CommandResult {
+    let mut thread = server.replica.thread.lock();
+    match server.replica.following() {
+        Some(before) if before.source == source => return Ok(()),
+        _ if thread.is_none() && server.loading.is_active() => return Err(LOADING),
+        _ => {}
+    }
+    server.replica.stop_locked(&mut thread);
+    server.config.set_replicaof(Some(source.clone()));
+    refuse_writes(&server.replica, &server.clients, &server.workers, &source);
+    start(server, &mut thread, source, None).map_err(CommandError::because)
+}
+
+fn make_independent(server: &Arc<Server>, order: &Order) -> CommandResult {
+    let mut thread = server.replica.thread.lock();
+    let Some(before) = server.replica.following() else { return Ok(()) };
+    let is_loading = before.least(|master| master.link != LinkState::Loading) == Some(false);
+    if matches!(order, Order::EndIfWhole) && is_loading {
+        return Err(INCOMPLETE);
+    }
+    server.replica.stop_locked(&mut thread);
+    replacement::end_withholding(server);
+    replacement::await_discarded(server);
+    server.config.set_replicaof(None);
+    *server.replica.following.lock() = None;
+    let offset = server.replica.offset(&before);
+    // After a move from a Redis, no replica of that server comes here. The feed would only cost time.
+    let expects_replicas =
+        matches!(order, Order::End) || !server.primary.feed.status().replicas.is_empty();
+    let inheritance = server.replica.ledger.end().map(|position| match expects_replicas {
+        true => succession::inherit(server, &position),
+        false => succession::renounce(server, &position),
+    });
+    expiry::release(&server.data);
+    let completed = inheritance.map_or(Ok(()), |inheritance| inheritance.complete(server));
+    accept_writes(&server.data, &server.replica);
+    tracing::info!(source = %before.source, offset, "independent: clients can write");
+    completed.map_err(CommandError::because)
+}
+
+fn refuse_writes(replica: &Replica, clients: &Clients, workers: &Workers, source: &Source) {
+    replica.refuses_writes.store(true, Ordering::Relaxed);
+    for client in clients.all() {
+        workers.unblock(&client, UnblockReply::StateChanged);
+    }
+    tracing::info!(%source, "replica of a Redis: clients can only read");
+}
+
+fn accept_writes(data: &Data, replica: &Replica) {
+    expiry::release(data);
+    replica.refuses_writes.store(false, Ordering::Relaxed);
+}

@@ -1,0 +1,99 @@
+//! Makes room for a snapshot that fits on the disk and in the index, but not beside the old data.
+//!
+//! ```text
+//!  the disk fills ─▶ the rest of the snapshot is only measured ─▶ would it fit alone? ─ no ─▶ the old data stays
+//!                                            clients get -LOADING ◀─ the old data is removed ◀─ yes
+//! ```
+//!
+//! So the old data goes only after the source has sent one complete snapshot. With `repl-diskless-load swapdb`
+//! it never does.
+
+use std::sync::Arc;
+
+use aryavarth::Stats;
+use aryavarth_keyspace::Data;
+use aryavarth_settings::DisklessLoad;
+
+use super::Following;
+use super::follow::Failure;
+use crate::psync::position::Position;
+use crate::replacement;
+use crate::server::Server;
+
+/// What a snapshot takes in the store.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Needed {
+    /// Of the disk.
+    pub bytes: u64,
+    /// Entries of the index.
+    pub records: u64,
+}
+
+/// Estimates what a snapshot needs from the part that was stored.
+pub(super) struct Gauge {
+    before: Stats,
+}
+
+impl Gauge {
+    pub fn begin(data: &Data) -> Gauge {
+        Gauge { before: data.store_stats() }
+    }
+
+    /// For a snapshot of `length` bytes, of which about the first `stored` are in the store.
+    pub fn needed(&self, data: &Data, stored: u64, length: u64) -> Needed {
+        // A short snapshot is refused in its first batches, which show nothing about the rest.
+        if stored == 0 {
+            return Needed { bytes: length, records: 0 };
+        }
+        let (now, factor) = (data.store_stats(), length as f64 / stored as f64);
+        let whole = |now: u64, before| (now.saturating_sub(before) as f64 * factor) as u64;
+        Needed {
+            bytes: whole(now.live_bytes, self.before.live_bytes).max(length),
+            records: whole(now.keys, self.before.keys),
+        }
+    }
+}
+
+/// Removes all data, if a snapshot that needs this much fits then.
+///
+/// # Errors
+/// Why the data stays, and what the operator can do.
+pub(super) fn make(
+    server: &Arc<Server>,
+    following: &Following,
+    Needed { bytes: needed, records }: Needed,
+) -> Result<(), Failure> {
+    let data = &server.data;
+    let refused = |why: &str| Failure::Differs(format!("disk or index full: its snapshot {why}"));
+    if records > data.index_capacity() {
+        return Err(refused(&format!("has about {records} keys and elements: add memory")));
+    }
+    // The change stream has a second copy, and compaction needs some room to work.
+    let needed = needed.saturating_mul(if data.change_stream().is_some() { 2 } else { 1 });
+    let needed = needed.saturating_add(needed / 8);
+    let room = data.disk_space().map_or(0, |space| space.free) + data.store_stats().log_bytes;
+    if needed > room {
+        let missing = needed - room;
+        return Err(refused(&format!("needs about {missing} more bytes: enlarge the volume")));
+    }
+    if server.config.current().repl_diskless_load == DisklessLoad::Swapdb {
+        return Err(refused(
+            "does not fit beside the old data: enlarge the volume or the memory, or set `repl-diskless-load flushdb`",
+        ));
+    }
+    tracing::warn!(
+        needed,
+        room,
+        "no room for a snapshot beside the old data: removing the old data"
+    );
+    let staging = replacement::new_staging();
+    let emptied =
+        replacement::begin(server, &staging, || !following.end.is_given()).and_then(|()| {
+            replacement::withhold(server);
+            server.replica.ledger.expect_snapshot(data, Position::emptied());
+            replacement::commit(server, &staging, || ())
+        });
+    server.replica.ledger.end_connection();
+    following.masters.lock().iter().for_each(|master| master.status.lock().offset = None);
+    emptied.map_err(|error| refused(&format!("has no room, and the old data stays: {error}")))
+}

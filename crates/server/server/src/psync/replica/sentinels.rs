@@ -1,0 +1,78 @@
+//! What the Sentinels of Redis may do with this server.
+//!
+//! They fail over between single servers as between those of Redis. But the Sentinels of a Redis from
+//! which the data moves here also find this server. They must not promote it during the move, nor make
+//! it a replica of the old server afterwards: that would remove all newer writes.
+
+use std::sync::atomic::Ordering;
+
+use aryavarth_node::Clustered;
+use aryavarth_settings::LiveConfig;
+
+use super::{Following, Source, discovery};
+use crate::psync::primary::feed::Feed;
+use crate::psync::replica::state::Replica;
+
+/// The channel to which each Sentinel subscribes on each server.
+pub(crate) const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
+
+/// Whether Sentinels decide what a replica follows. A cluster elects its own leaders, and a replica
+/// whose source is a Sentinel or a cluster finds its masters itself.
+fn is_controlled(cluster: Option<&Clustered>, following: &Following) -> bool {
+    cluster.is_none() && following.master_address() == following.source
+}
+
+/// The priority that `INFO` reports. Sentinels never promote a replica with 0.
+pub(crate) fn priority(
+    cluster: Option<&Clustered>,
+    config: &LiveConfig,
+    following: &Following,
+) -> u32 {
+    match is_controlled(cluster, following) {
+        true => config.current().replica_priority,
+        false => 0,
+    }
+}
+
+/// Checks that a transaction may make this server a replica of `source`. May ask the source.
+///
+/// # Errors
+/// The reason why it may not.
+pub(crate) fn may_assign(
+    cluster: Option<&Clustered>,
+    (replica, feed): (&Replica, &Feed),
+    config: &LiveConfig,
+    source: &Source,
+) -> Result<(), &'static str> {
+    let why = match replica.following() {
+        _ if cluster.is_some() => "a node of a cluster takes no role from a Sentinel",
+        Some(following) if is_controlled(cluster, &following) => return Ok(()),
+        Some(_) => "this replica finds its master itself",
+        None if discovery::is_successor(source, &config.current(), feed.position()) => {
+            return Ok(());
+        }
+        None => {
+            "the new master is unreachable or a Redis, whose data may be older; to replace the data \
+             here, send REPLICAOF outside of a transaction"
+        }
+    };
+    tracing::warn!(%source, "REPLICAOF in a transaction refused: {why}");
+    Err(why)
+}
+
+/// Called when a Sentinel connects. Logs the better choice, once.
+pub(crate) fn note_connected(cluster: Option<&Clustered>, replica: &Replica) {
+    if replica.has_seen_sentinel.swap(true, Ordering::Relaxed) {
+        return;
+    }
+    match cluster {
+        None => tracing::warn!(
+            "a Redis Sentinel watches this server: its failovers can lose acknowledged writes. A \
+             replicated server (`replicated`, with `sentinel-port`) loses none; see docs/replicated.md"
+        ),
+        Some(_) => tracing::warn!(
+            "a Redis Sentinel watches this node, but cannot fail it over: the nodes elect their \
+             leaders. Send clients of Sentinel to `sentinel-port`; see docs/sentinel.md"
+        ),
+    }
+}

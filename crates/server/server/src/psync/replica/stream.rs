@@ -1,0 +1,201 @@
+//! Applies the commands of a master, and acknowledges those that are committed here.
+
+use std::io;
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_resp::cmd;
+use aryavarth_types::append_only::Commands;
+use aryavarth_types::integer;
+
+use super::Master;
+use super::follow::{Failure, check_flush};
+use super::ledger::{Ledger, MARKER};
+use super::link::{Beat, Input};
+use super::round::Round;
+use crate::psync::position::{Fit, Position};
+use crate::rdb_files::{Applier, Flushes, drop_indexes_but, memory_for_input};
+use crate::server::Server;
+
+/// How `REPLCONF GETACK *` begins, with which the source asks for the offset.
+const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n";
+/// Shortest time between two writes of an offset that only commands such as `PING` have moved.
+const STORE_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct Stream<'s> {
+    server: &'s Server,
+    master: &'s Master,
+    ledger: Option<&'s Ledger>,
+    /// The number of the master, if there are several.
+    number_in_cluster: Option<usize>,
+    commands: Commands<Input>,
+    applier: Applier<'s>,
+    /// The place up to which all is applied, or on its way.
+    position: &'s mut Position,
+    /// The offset up to which commands were sent to the applier's destination.
+    sent: u64,
+    /// When the position was stored last, by the monotonic clock.
+    stored_at: Duration,
+}
+
+/// What a command or a transaction asks of the stream itself.
+enum Demand {
+    Nothing,
+    Acknowledgement,
+    /// It drops all search indexes but these.
+    KeepIndexes(Vec<Vec<u8>>),
+}
+
+impl<'s> Stream<'s> {
+    /// `master` comes with its number in the round.
+    pub fn new(
+        round: &'s Round<'s>,
+        (master, number): (&'s Master, usize),
+        input: Input,
+        mut applier: Applier<'s>,
+        position: &'s mut Position,
+    ) -> Stream<'s> {
+        applier.add(&cmd("SELECT").number(position.database), position.offset);
+        Stream {
+            server: round.server,
+            master,
+            ledger: round.ledger(),
+            number_in_cluster: (round.masters > 1).then_some(number),
+            commands: Commands::new(input, position.offset).within(memory_for_input()),
+            applier,
+            sent: position.offset,
+            position,
+            stored_at: clock::monotonic(),
+        }
+    }
+
+    /// Returns why the stream has ended. None of its commands runs any more.
+    pub fn run(mut self) -> Result<(), Failure> {
+        let outcome = match self.receive() {
+            // What arrived before the connection broke counts.
+            Err(Failure::Broken(why)) => self.flush(0).and(Err(Failure::Broken(why))),
+            outcome => outcome,
+        };
+        if let Some(ledger) = self.ledger {
+            self.applier.abandon();
+            if matches!(outcome, Err(Failure::Differs(_))) {
+                ledger.diverge();
+            }
+        }
+        outcome
+    }
+
+    fn receive(&mut self) -> Result<(), Failure> {
+        // The database must exist before a write follows.
+        self.flush(0)?;
+        // The master sends commands only after the first acknowledgement.
+        self.commands.source().get_mut().send_beat()?;
+        loop {
+            if self.commands.source().buffer().is_empty() {
+                self.flush(0)?;
+                self.commands.source().get_mut().note_applied();
+            } else if self.applier.is_full() {
+                self.flush(1)?;
+            }
+            let (demand, end) = self.read_unit()?;
+            if let Demand::KeepIndexes(kept) = &demand {
+                self.flush(0)?;
+                drop_indexes_but(self.server, kept).map_err(|error| {
+                    Failure::Differs(format!("its indexes were not dropped: {error}"))
+                })?;
+            }
+            *self.position = end;
+            if matches!(demand, Demand::Acknowledgement) {
+                // `WAIT` at the source counts this server only when its writes are durable here.
+                self.flush(0)?;
+                self.commands.source().get_mut().send_beat()?;
+            }
+        }
+    }
+
+    /// Adds the next command or transaction to the batch. Also returns the position after it.
+    fn read_unit(&mut self) -> Result<(Demand, Position), Failure> {
+        let Stream { server, ledger, number_in_cluster, commands, applier, position, .. } = self;
+        let (mut demand, mut end) =
+            (Demand::Nothing, Position { fit: Fit::Exact, ..position.clone() });
+        applier.add_packed(position.offset, |batch| {
+            let before = batch.len();
+            batch.extend_from_slice(if ledger.is_some() { MARKER } else { &[] });
+            let start = batch.len();
+            let count = match commands.read(batch) {
+                Ok(0) => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+                read => read.map_err(Failure::from),
+            };
+            let count = count.inspect_err(|_| batch.truncate(before))?;
+            let unit = &batch[start..];
+            end.offset = commands.offset();
+            server.primary.feed.pass_on(position.offset..end.offset, unit);
+            if unit.get(..GETACK.len()).is_some_and(|it| it.eq_ignore_ascii_case(GETACK)) {
+                demand = Demand::Acknowledgement;
+                batch.truncate(before);
+                return Ok(0);
+            }
+            let mut flushes = Flushes { has_search: end.has_search };
+            demand = flushes.find(unit).map_or(Demand::Nothing, Demand::KeepIndexes);
+            end.has_search = flushes.has_search;
+            end.database = selected_by(server, unit).unwrap_or(end.database);
+            ledger.iter().for_each(|ledger| ledger.expect(&end));
+            match number_in_cluster {
+                Some(number) => filter_of_cluster(batch, start, *number),
+                None => Ok(count),
+            }
+        })?;
+        Ok((demand, end))
+    }
+
+    /// Sends the batch, and waits until at most `in_flight` batches are not applied.
+    fn flush(&mut self, in_flight: usize) -> Result<(), Failure> {
+        check_flush(&self.server.config, self.applier.flush(in_flight))?;
+        let applied = if in_flight == 0 { self.position.offset } else { self.sent };
+        self.sent = self.position.offset;
+        if let Some(ledger) = self.ledger.filter(|_| in_flight == 0) {
+            ledger.note_success(self.position);
+            let now = clock::monotonic();
+            if ledger.is_store_outdated() || now.saturating_sub(self.stored_at) >= STORE_INTERVAL {
+                ledger.store(&self.server.data);
+                self.stored_at = now;
+            }
+        }
+        self.server.primary.feed.note_relayed(applied);
+        self.master.status.lock().offset = Some(applied);
+        self.commands.source().get_mut().set_beat(Beat::Offset(applied));
+        Ok(())
+    }
+}
+
+/// The last database that a unit selects, of those that this server has.
+fn selected_by(server: &Server, unit: &[u8]) -> Option<u64> {
+    let mut selected = None;
+    aryavarth_write_path::Commands::each(unit, |words, _| {
+        if words.is(0, "SELECT") {
+            let number = words.get(1).and_then(integer::parse_i64);
+            selected = number.and_then(|it| server.data.databases().find(it)).or(selected);
+        }
+    });
+    selected.map(|database| database.0.into())
+}
+
+/// Checks the commands that one of several masters has sent, from `start` of `batch` on. Returns their number.
+///
+/// Each master has the same functions and indexes, so only those of the first one are kept.
+fn filter_of_cluster(batch: &mut Vec<u8>, start: usize, master: usize) -> Result<u64, Failure> {
+    let (mut kept, mut count, mut outdated) = (Vec::new(), 0, None);
+    aryavarth_write_path::Commands::each(&batch[start..], |words, packed| {
+        if words.is(0, "FLUSHALL") || words.is(0, "FLUSHDB") {
+            outdated = Some("a master of its cluster has removed all its keys");
+        } else if words.is(0, "RESTORE-ASKING") {
+            // The removal at the old master could arrive later.
+            outdated = Some("slots of its cluster are moving");
+        } else if master == 0 || !(words.is(0, "FUNCTION") || words[0].starts_with(b"FT.")) {
+            kept.extend_from_slice(packed);
+            count += 1;
+        }
+    });
+    batch.splice(start.., kept);
+    outdated.map_or(Ok(count), |why| Err(Failure::Outdated(why)))
+}

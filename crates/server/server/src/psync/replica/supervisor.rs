@@ -1,0 +1,176 @@
+//! A replicated server or a sharded cluster follows a Redis. On each node, a thread acts on the
+//! [mark of the cluster](super::cluster_mark).
+//!
+//! ```text
+//!  all nodes               refuse writes; hold the expiry clock
+//!  the leader of shard 1   follows the source, and writes to all shards
+//! ```
+//!
+//! Offsets in the source's stream are not replicated, so a new leader begins with a snapshot.
+
+use std::io;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use aryavarth::Term;
+use aryavarth_base::clock;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_node::Clustered;
+use aryavarth_topology::group_name;
+
+use super::cluster_mark::{self, ClusterMark, Pace};
+use super::{INCOMPLETE, Order, Source, expiry};
+use crate::proxy::replicated::Leadership;
+use crate::proxy::replicated::SHARD;
+use crate::replacement;
+use crate::server::Server;
+
+/// Interval between checks while the cluster follows a source,
+const TICK: Duration = Duration::from_millis(5);
+/// and while it does not.
+const IDLE_TICK: Duration = Duration::from_millis(100);
+/// How long `REPLICAOF` waits for its effect on this node.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+const PENDING: CommandError = CommandError::text(
+    "TRYAGAIN The cluster has noted this REPLICAOF, but it has no effect yet: repeat the command",
+);
+
+struct Supervisor<'s> {
+    server: &'s Arc<Server>,
+    cluster: &'s Clustered,
+    leadership: Leadership,
+    /// What this node follows, and the term in which it leads shard 1.
+    duty: Option<(Source, Term)>,
+}
+
+/// Starts the thread of a node. It ends with the server.
+///
+/// # Errors
+/// If the operating system refuses a thread.
+pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
+    let server = Arc::clone(server);
+    std::thread::Builder::new().name("aryavarth-source".to_owned()).spawn(move || {
+        let Some(cluster) = &server.cluster else { return };
+        let leadership = Leadership::new(cluster);
+        let mut supervisor = Supervisor { server: &server, cluster, leadership, duty: None };
+        while !server.data.shutdown().is_requested_within(supervisor.step()) {}
+        server.replica.stop();
+    })
+}
+
+/// Returns once the order has its effect on this node.
+///
+/// # Errors
+/// If the cluster has no majority, or the node that follows takes long to end.
+pub(super) fn replica_of(server: &Server, cluster: &Clustered, order: &Order) -> CommandResult {
+    cluster_mark::update(cluster, |old| match (old, order.clone()) {
+        (Some(_), Order::EndIfWhole)
+            if replacement::is_running(server.cluster.as_deref(), &server.loading) =>
+        {
+            Err(INCOMPLETE)
+        }
+        (old, Order::End | Order::EndIfWhole) => {
+            Ok(old.map(|old| ClusterMark { pace: Pace::Ending, ..old }))
+        }
+        (Some(old), _) if old.pace == Pace::Ending => Err(CommandError::text(
+            "TRYAGAIN An earlier REPLICAOF NO ONE has not ended yet; nothing was done",
+        )),
+        (Some(old), Order::Follow(source)) if old.source == source => Ok(Some(old)),
+        (_, Order::Follow(source)) => Ok(Some(ClusterMark { source, pace: Pace::Behind })),
+    })?;
+    let deadline = clock::monotonic() + TIMEOUT;
+    let has_effect = || match order {
+        Order::Follow(source) => {
+            let following = server.replica.following();
+            server.replica.refuses_writes() && following.is_none_or(|it| it.source == *source)
+        }
+        Order::End | Order::EndIfWhole => {
+            !server.replica.refuses_writes() && ClusterMark::of(cluster).is_none()
+        }
+    };
+    while !has_effect() {
+        if clock::monotonic() >= deadline || server.data.shutdown().is_requested_within(TICK) {
+            return Err(PENDING);
+        }
+    }
+    Ok(())
+}
+
+impl Supervisor<'_> {
+    /// Returns the time until the next step.
+    fn step(&mut self) -> Duration {
+        let server = self.server;
+        let Some(shared) = ClusterMark::of(self.cluster) else {
+            if server.replica.refuses_writes() {
+                self.assign(None);
+                super::accept_writes(&server.data, &server.replica);
+                tracing::info!("independent: clients can write");
+            }
+            return IDLE_TICK;
+        };
+        let term = self.leadership.term();
+        let duty = term.filter(|_| shared.pace != Pace::Ending);
+        self.assign(duty.map(|term| (shared.source.clone(), term)));
+        if !server.replica.refuses_writes() {
+            expiry::hold(&server.data);
+            super::refuse_writes(&server.replica, &server.clients, &server.workers, &shared.source);
+        }
+        let outcome = match (term, shared.pace) {
+            (Some(_), Pace::Ending) => self.end(&shared),
+            (Some(_), _) => self.report_pace(&shared),
+            (None, Pace::CaughtUp) => {
+                expiry::advance_behind_others(&server.data);
+                Ok(())
+            }
+            (None, _) => Ok(()),
+        };
+        let Err(error) = outcome else { return TICK };
+        tracing::warn!(%error, "state of the replica not recorded; retrying");
+        IDLE_TICK
+    }
+
+    /// Starts or ends the thread that follows the source.
+    fn assign(&mut self, duty: Option<(Source, Term)>) {
+        if duty == self.duty {
+            return;
+        }
+        if let Some((source, term)) = &self.duty
+            && self.leadership.term() != Some(*term)
+        {
+            tracing::warn!(%source, "source no longer followed: leadership of {} lost", group_name(SHARD));
+        }
+        let (replica, server) = (&self.server.replica, self.server);
+        let mut thread = replica.thread.lock();
+        replica.stop_locked(&mut thread);
+        *replica.following.lock() = None;
+        self.duty = duty.filter(|(source, term)| {
+            let started = super::start(server, &mut thread, source.clone(), Some(*term));
+            started.inspect_err(|error| tracing::error!(%error, "cannot start a thread")).is_ok()
+        });
+    }
+
+    /// Lets the other nodes know whether keys may expire.
+    fn report_pace(&self, shared: &ClusterMark) -> CommandResult {
+        let following = self.server.replica.following();
+        let has_caught_up =
+            following.is_some_and(|it| expiry::has_caught_up(&self.server.data, &it));
+        let pace = if has_caught_up { Pace::CaughtUp } else { Pace::Behind };
+        if pace == shared.pace {
+            return Ok(());
+        }
+        cluster_mark::update(self.cluster, |old| {
+            Ok(old.map(|old| if old == *shared { ClusterMark { pace, ..old } } else { old }))
+        })
+    }
+
+    /// Makes the cluster independent. No thread follows the source any more.
+    fn end(&self, shared: &ClusterMark) -> CommandResult {
+        // Clients can write only once a snapshot is discarded, or has replaced the data.
+        if replacement::is_running(self.server.cluster.as_deref(), &self.server.loading) {
+            return Ok(());
+        }
+        cluster_mark::update(self.cluster, |old| Ok(old.filter(|old| old != shared)))
+    }
+}

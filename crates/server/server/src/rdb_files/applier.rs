@@ -1,0 +1,350 @@
+//! Runs the commands of a Redis on this server, many at once.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::path::PathBuf;
+
+use aryavarth_base::containment::contain;
+use aryavarth_connections::net::Workers;
+use aryavarth_resp::{Command, Value, cmd};
+use aryavarth_topology::Database;
+use aryavarth_types::dump;
+use aryavarth_types::rdb::{self, Entry, Item, Unsupported};
+use aryavarth_types::validity::{Defect, named};
+
+use super::own_connection::{OwnConnection, connect_to_self};
+
+/// Number of bytes of commands that are sent before their replies are read.
+const BATCH: usize = 1 << 20;
+/// Codes of errors that say nothing about the command: a full disk, a change of leadership and the like.
+const PASSING: &str =
+    "BUSY CLUSTERDOWN IOERR LOADING MISCONF MOVED NOREPLICAS OOM READONLY TRYAGAIN UNKNOWN";
+
+/// A command that the server has refused.
+pub(crate) struct Refused {
+    /// Where it is in the file or stream.
+    pub offset: u64,
+    pub error: String,
+}
+
+impl Refused {
+    /// Whether the command would be refused again.
+    pub fn is_lasting(&self) -> bool {
+        is_lasting(&self.error)
+    }
+}
+
+/// Whether a command would get this error again.
+pub(crate) fn is_lasting(error: &str) -> bool {
+    !PASSING.split(' ').any(|code| code == cause_of(error))
+}
+
+/// The code of an error, or of the one for which a transaction was discarded.
+pub(crate) fn cause_of(error: &str) -> &str {
+    let cause = error.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(error);
+    cause.split(' ').next().unwrap_or(cause)
+}
+
+/// Where commands are applied.
+pub(crate) trait Destination {
+    /// Sends commands. `offsets` says where each is in its file or stream.
+    ///
+    /// # Errors
+    /// If it is unknown which of them were applied.
+    fn send(&mut self, batch: &[u8], offsets: Vec<u64>) -> io::Result<()>;
+
+    /// Waits until at most `in_flight` batches are not applied. Returns the commands that were refused.
+    fn refusals(&mut self, in_flight: usize) -> io::Result<Vec<Refused>>;
+}
+
+/// This server, or the replicated server that it leads.
+struct ThisServer {
+    connection: OwnConnection,
+    /// The offsets of the batches whose replies were not read yet.
+    sent: VecDeque<Vec<u64>>,
+}
+
+impl Destination for ThisServer {
+    fn send(&mut self, batch: &[u8], offsets: Vec<u64>) -> io::Result<()> {
+        self.sent.push_back(offsets);
+        Ok(self.connection.send(batch)?)
+    }
+
+    fn refusals(&mut self, in_flight: usize) -> io::Result<Vec<Refused>> {
+        let mut refused = Vec::new();
+        while self.sent.len() > in_flight {
+            for offset in self.sent.pop_front().unwrap_or_default() {
+                let error = first_error(&self.connection.receive()?);
+                refused.extend(error.map(|error| Refused { offset, error }));
+            }
+        }
+        Ok(refused)
+    }
+}
+
+pub(crate) struct Applier<'d> {
+    destination: Box<dyn Destination + 'd>,
+    batch: Vec<u8>,
+    /// Where each command of the batch is.
+    offsets: Vec<u64>,
+}
+
+impl<'d> Applier<'d> {
+    /// Applies commands on this server.
+    ///
+    /// # Errors
+    /// If there are too many open files.
+    pub fn open(workers: &Workers) -> io::Result<Applier<'d>> {
+        Applier::open_in(workers, Database::FIRST)
+    }
+
+    /// As [`open`](Applier::open), beginning in another database.
+    pub fn open_in(workers: &Workers, database: Database) -> io::Result<Applier<'d>> {
+        let connection = connect_to_self(workers, database)?;
+        Ok(Applier::to(ThisServer { connection, sent: VecDeque::new() }))
+    }
+
+    pub fn to(destination: impl Destination + 'd) -> Applier<'d> {
+        Applier { destination: Box::new(destination), batch: Vec::new(), offsets: Vec::new() }
+    }
+
+    pub fn add(&mut self, command: &Command, offset: u64) {
+        command.pack_into(&mut self.batch);
+        self.offsets.push(offset);
+    }
+
+    /// Adds the commands that `read` appends. It returns their number.
+    ///
+    /// # Errors
+    /// That of `read`, which then must append nothing.
+    pub fn add_packed<E>(
+        &mut self,
+        offset: u64,
+        read: impl FnOnce(&mut Vec<u8>) -> Result<u64, E>,
+    ) -> Result<u64, E> {
+        let count = read(&mut self.batch)?;
+        self.offsets.extend((0..count).map(|_| offset));
+        Ok(count)
+    }
+
+    /// Drops the commands that were not sent, and waits for the others.
+    pub fn abandon(&mut self) {
+        // Their outcome no longer matters.
+        let _ = self.destination.refusals(0);
+        self.batch.clear();
+        self.offsets.clear();
+    }
+
+    /// Whether the batch is long enough to be sent.
+    pub fn is_full(&self) -> bool {
+        self.batch.len() >= BATCH
+    }
+
+    /// Sends the batch, and reads replies until at most `in_flight` batches have none. Returns the commands that
+    /// were refused.
+    ///
+    /// # Errors
+    /// If it is unknown which commands were applied.
+    pub fn flush(&mut self, in_flight: usize) -> io::Result<Vec<Refused>> {
+        if !self.batch.is_empty() {
+            let sent = self.destination.send(&self.batch, std::mem::take(&mut self.offsets));
+            self.batch.clear();
+            sent?;
+        }
+        self.destination.refusals(in_flight)
+    }
+}
+
+/// Creates files without a name beside the store, for the entries of long streams.
+pub(crate) fn spools_in(directory: PathBuf) -> impl Fn() -> io::Result<File> + Send {
+    move || tempfile::tempfile_in(&directory)
+}
+
+/// The commands that add a part of an RDB file.
+///
+/// # Errors
+/// What is wrong with the value.
+pub(crate) fn commands_for(item: Item) -> Result<Vec<Command>, String> {
+    contain("RDB value", || convert(item)).map_err(|_| "a value met a bug; see the log")?
+}
+
+fn convert(item: Item) -> Result<Vec<Command>, String> {
+    let command = match item {
+        Item::More(piece) => return append(*piece),
+        Item::Database(number) => Ok(cmd("SELECT").number(number)),
+        Item::Library(code) => Ok(rdb::entry_of_library(code).command()),
+        // Old releases of Redis have saved empty collections, which Redis skips as well.
+        Item::Entry(entry) if entry.value == rdb::Value::Invalid(Defect::Empty) => {
+            return Ok(Vec::new());
+        }
+        Item::Entry(entry) => restore(*entry),
+        Item::Index(index) => super::indexes::command(&index),
+        Item::Unsupported(data @ Unsupported::SearchIndexes { .. }) => {
+            Err(format!("it has {data}; `aryavarth migrate` takes indexes from a running Redis"))
+        }
+        Item::Unsupported(data) => Err(format!("this server cannot keep {data}")),
+    };
+    Ok(vec![command?])
+}
+
+fn append(Entry { key, value, expires_at }: Entry) -> Result<Vec<Command>, String> {
+    let (piece, offset) = match value {
+        rdb::Value::Substring { offset, bytes } => (rdb::Object::String(bytes), offset),
+        value => (object_of(&key, value)?, 0),
+    };
+    let mut commands = Vec::new();
+    let added = dump::append(&key, &piece, offset, &mut |command| {
+        commands.push(command);
+        Ok(())
+    });
+    added.map_err(|error| error.to_string())?;
+    if let rdb::Object::Stream(stream) = &piece
+        && stream.last_id != rdb::EntryId::default()
+    {
+        commands.push(dump::set_counters(&key, stream));
+    }
+    commands.extend(expires_at.map(|at| cmd("PEXPIREAT").arg(&key).number(at)));
+    Ok(commands)
+}
+
+fn restore(Entry { key, value, expires_at }: Entry) -> Result<Command, String> {
+    let payload = rdb::encode(&object_of(&key, value)?);
+    let restore = cmd("RESTORE").arg(key).number(expires_at.unwrap_or(0)).arg(payload);
+    Ok(restore.arg("REPLACE").arg("ABSTTL"))
+}
+
+fn object_of(key: &[u8], value: rdb::Value) -> Result<rdb::Object, String> {
+    let problem = match value {
+        rdb::Value::Object(object) => return Ok(object),
+        rdb::Value::Unsupported(name) => format!("has the type {name}, which this server lacks"),
+        rdb::Value::TooLong => {
+            "has a value that is too long, or needs more than a third of the memory".to_owned()
+        }
+        rdb::Value::Invalid(defect) => format!("has an invalid value: {defect}"),
+        rdb::Value::Malformed | rdb::Value::Substring { .. } => {
+            "has a corrupt or invalid value".to_owned()
+        }
+    };
+    Err(format!("the {} {problem}", named(key)))
+}
+
+/// The error in a reply, which may be that of a transaction.
+pub(crate) fn first_error(reply: &Value) -> Option<String> {
+    match reply {
+        Value::Error(error) => Some(error.to_string()),
+        Value::Array(replies) => replies.iter().find_map(first_error),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth_types::rdb::{Field, Object, RdbReader};
+
+    use super::*;
+
+    const COUNT: u64 = 2500;
+    const DEADLINE: u64 = 4_102_444_800_000;
+
+    /// The commands for a file with one expiring key, whose value is far too long for its reader.
+    fn commands_of(object: &Object) -> Vec<Vec<Vec<u8>>> {
+        let payload = rdb::encode_exactly(object);
+        // A payload ends with a version and a checksum.
+        let (kind, value) = payload[..payload.len() - 10].split_at(1);
+        let deadline = DEADLINE.to_le_bytes();
+        let file =
+            [b"REDIS0012\xfc", &deadline[..], kind, b"\x01k", value, b"\xff", &[0; 8]].concat();
+        let reader = || RdbReader::open(&file[..], value.len() * 3 / 4).unwrap();
+        assert!(commands_for(reader().read().unwrap().unwrap()).is_err());
+        let (mut reader, mut commands) = (reader().in_pieces(tempfile::tempfile), Vec::new());
+        while let Some(item) = reader.read().unwrap() {
+            for command in commands_for(item).unwrap() {
+                aryavarth_write_path::Commands::each(&command.packed(), |words, _| {
+                    commands.push(words.iter().map(Vec::from).collect());
+                });
+            }
+        }
+        commands
+    }
+
+    #[test]
+    fn a_stream_that_is_too_long_for_one_value_is_loaded_in_pieces() {
+        let id = |number| rdb::EntryId::new(number, 1);
+        let entry = |number| rdb::StreamEntry {
+            id: id(number),
+            fields: vec![(b"f".to_vec(), format!("value {number}").into_bytes())],
+        };
+        let groups = vec![rdb::Group {
+            name: b"group".to_vec(),
+            last_id: id(7),
+            entries_read: Some(7),
+            consumers: vec![rdb::Consumer { name: b"c".to_vec(), seen_at: 5, active_at: Some(4) }],
+            // Its entry is deleted.
+            pending: vec![rdb::Pending { id: id(0), consumer: 0, delivered_at: 3, deliveries: 2 }],
+        }];
+        let commands = commands_of(&Object::Stream(rdb::Stream {
+            entries: (1..=COUNT).map(entry).collect(),
+            last_id: id(9000),
+            max_deleted_id: id(8000),
+            entries_added: 7000,
+            groups: groups.clone(),
+            producers: None,
+        }));
+        let Ok(Object::Stream(first)) = rdb::decode(&commands[0][3], usize::MAX) else { panic!() };
+        assert!(first.entries.is_empty() && first.groups[0].pending == groups[0].pending);
+        let added = (1..=COUNT).map(|number| format!("XADD k {number}-1 f value {number}"));
+        let last = [
+            "XSETID k 9000-1 ENTRIESADDED 7000 MAXDELETEDID 8000-1".to_owned(),
+            format!("PEXPIREAT k {DEADLINE}"),
+        ];
+        let lines = commands[1..].iter().map(|it| String::from_utf8(it.join(&b' ')).unwrap());
+        assert!(lines.eq(added.chain(last)));
+    }
+
+    #[test]
+    fn a_string_that_is_too_long_for_one_value_is_loaded_in_pieces() {
+        let string = [&b"start"[..], &[0; 5000], b"end", &[0; 5000]].concat();
+        let commands = commands_of(&Object::String(string.clone()));
+        let Ok(Object::String(mut loaded)) = rdb::decode(&commands[0][3], usize::MAX) else {
+            panic!()
+        };
+        let (last, pieces) = commands[1..].split_last().unwrap();
+        for piece in pieces {
+            assert_eq!(piece[0], b"SETRANGE");
+            loaded.resize(str::from_utf8(&piece[2]).unwrap().parse().unwrap(), 0);
+            loaded.extend(&piece[3]);
+        }
+        assert!(loaded == string);
+        assert_eq!(last.join(&b' '), format!("PEXPIREAT k {DEADLINE}").as_bytes());
+    }
+
+    #[test]
+    fn a_collection_that_is_too_long_for_one_value_is_loaded_in_pieces() {
+        let names = || (0..COUNT).map(|number| format!("name {number:04}").into_bytes());
+        let field = |name| Field { name, value: b"v".to_vec(), expires_at: Some(DEADLINE - 1) };
+        for (object, write) in [
+            (Object::List(names().collect()), "RPUSH"),
+            (Object::Set(names().collect()), "SADD"),
+            (Object::SortedSet(names().map(|name| (name, 0.5)).collect()), "ZADD"),
+            (Object::Hash(names().map(field).collect()), "HSET"),
+        ] {
+            let commands = commands_of(&object);
+            let (first, last) = (&commands[0], &commands[commands.len() - 1]);
+            assert_eq!(first[..3], [&b"RESTORE"[..], b"k", b"0"]);
+            assert_eq!(last.join(&b' '), format!("PEXPIREAT k {DEADLINE}").as_bytes());
+            let mut found = match rdb::decode(&first[3], usize::MAX).unwrap() {
+                Object::List(names) | Object::Set(names) => names,
+                Object::SortedSet(members) => members.into_iter().map(|it| it.0).collect(),
+                Object::Hash(fields) => fields.into_iter().map(|it| it.name).collect(),
+                other => panic!("{other:?}"),
+            };
+            let words = commands.iter().filter(|it| it[0] == write.as_bytes()).flatten();
+            found.extend(words.filter(|word| word.starts_with(b"name")).cloned());
+            assert!(found.into_iter().eq(names()), "{write}");
+            let mut deadlines = commands.iter().filter(|it| it[0] == b"HPEXPIREAT").peekable();
+            assert_eq!(deadlines.peek().is_some(), write == "HSET");
+            assert!(deadlines.all(|it| it[2] == (DEADLINE - 1).to_string().as_bytes()));
+        }
+    }
+}

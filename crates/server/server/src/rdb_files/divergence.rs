@@ -1,0 +1,416 @@
+//! Finds out at a start what has happened to the files of Redis since the store last saw them, and
+//! carries out the [verdict](super::verdict).
+
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the files belong to Redis, and are no part of the store"
+)]
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use aryavarth::disk::OsDisk;
+use aryavarth::{Error, KvStore, Options, SEGMENTS, Sequence, StoreAccess};
+use aryavarth_diagnostics::known_files::{
+    KnownFiles, LIST, Origin, Relation, digest, end_handover, fingerprint,
+};
+use aryavarth_diagnostics::rdb_header::Header;
+use aryavarth_node::{DataDir, is_being_replaced};
+use aryavarth_settings::{Config, Sources, Switch};
+
+use super::append_only::AppendOnly;
+use super::found::{Choice, MARK, files_to_load};
+use super::load::check_readable;
+use super::names::NODE_FILE;
+use super::outdated::outdated_path;
+use super::own_files::{self, files_with_data, handed_over};
+use super::save::dump_path;
+use super::verdict::{Files, Role, Store, Verdict, decide};
+use super::{earlier_store, instances};
+
+/// Builds without [`KnownFiles`] left this file in `dir`, with fingerprints of the files of a Redis.
+pub(super) const SEEN: &str = "redis-files-seen";
+
+/// What a start does with the store that it finds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fate {
+    Served,
+    /// The files replace it, and it moves to another folder.
+    Kept,
+    /// The files replace it, and it has no data of its own, or the operator wants no replaced data.
+    Discarded,
+}
+
+/// Leaves the store with which the server continues in `segments`, or none if files are to be loaded.
+///
+/// # Errors
+/// If the directory cannot be changed, or the operator must choose. The text says how.
+pub(crate) fn resolve(config: &Config, sources: &Sources) -> io::Result<()> {
+    let directory = &config.dir;
+    earlier_store::recover(directory)?;
+    // If the directory cannot be read, opening the store says why. An interrupted load begins again.
+    let Ok(present) = KvStore::folder(&OsDisk::new(), directory) else { return Ok(()) };
+    if directory.join(MARK).exists() || is_replaced_node(config) {
+        return end_handover(directory);
+    }
+    let was_node = directory.join(NODE_FILE).exists();
+    let role = if was_node || config.cluster == Switch::Yes { Role::Node } else { Role::Single };
+    let own = match was_node {
+        true => present.clone(),
+        false => instances::own_store(config, sources, present.as_deref())?,
+    };
+    let fate = match &own {
+        Some(folder) => judge(config, sources, role, folder)?,
+        None => Fate::Served,
+    };
+    // Another server may run here.
+    let lock = || KvStore::lock_directory(directory, &Options::default()).map_err(io::Error::other);
+    if own != present {
+        let _lock = lock()?;
+        instances::exchange(directory, present.as_deref(), own.as_deref())?;
+    }
+    if fate == Fate::Served {
+        return end_handover(directory);
+    }
+    let _lock = lock()?;
+    if fate == Fate::Discarded {
+        tracing::info!("the files of Redis were replaced or removed: the earlier store is removed");
+        return earlier_store::discard(directory);
+    }
+    earlier_store::move_aside(directory)?;
+    match files_to_load(config, sources, directory).is_ok_and(|files| files.is_empty()) {
+        true => earlier_store::retire(directory),
+        false => Ok(()),
+    }
+}
+
+/// Whether the server is a node that the others are about to fill, after its store was moved aside.
+/// The files are those of that store.
+pub(crate) fn is_replaced_node(config: &Config) -> bool {
+    config.cluster == Switch::Yes
+        && !config.dir.join(MARK).exists()
+        && is_being_replaced(&DataDir::new(&config.dir))
+}
+
+/// Decides on the store in `folder`. A refusal is an error.
+fn judge(config: &Config, sources: &Sources, role: Role, folder: &Path) -> io::Result<Fate> {
+    let mut known = KnownFiles::read_in(&config.dir, folder.to_owned())?;
+    recognise(config, &mut known)?;
+    let saved = handed_over(&config.dir, folder, &known);
+    let mut inspection = Inspection { config, sources, role, folder, known, saved, facts: None };
+    let (files, paths) = inspection.files()?;
+    if files == Files::Unchanged {
+        return Ok(Fate::Served);
+    }
+    let names: Vec<String> = paths.iter().map(|file| file.display().to_string()).collect();
+    let names = names.join(", ");
+    // The file from which the store was created has no writes of a Redis that ran in between.
+    let is_seed = role == Role::Single && files <= Files::OfRedis && inspection.are_files_origin();
+    // After a failed save, an entry point may have copied the seed only because the file was missing.
+    let is_reset = is_seed && !outdated_path(config).is_file();
+    if is_reset && config.keep_replaced_data == Switch::No && instances::can_move(folder) {
+        return Ok(Fate::Discarded);
+    }
+    let advice = || further_advice(config, is_seed);
+    match decide(files, role, inspection.store()?) {
+        Verdict::Continue => {
+            tracing::info!(files = names, "files of Redis changed: continuing with the store");
+            Ok(Fate::Served)
+        }
+        // The folder of a converted KVS1 store may also have the logs of other programs.
+        Verdict::Load if instances::can_move(folder) => {
+            if inspection.has_no_own_data()? {
+                return Ok(Fate::Discarded);
+            }
+            check_last_save(config, &paths).map_err(|why| io::Error::other(why + &advice()))?;
+            inspection.fate_of_replaced(files)
+        }
+        _ => Err(io::Error::other(refusal(files, role, &names, folder) + &advice())),
+    }
+}
+
+/// Refuses an RDB file that has appeared after the server set its own aside. Many entry points fetch a
+/// backup whenever that file is missing, so the operator may not want the data to be replaced.
+fn check_last_save(config: &Config, changed: &[PathBuf]) -> Result<(), String> {
+    let dump = dump_path(config);
+    let outdated = outdated_path(config);
+    if !outdated.is_file() || !changed.contains(&dump) {
+        return Ok(());
+    }
+    Err(format!(
+        "the last save did not succeed, and {dump} has appeared since, perhaps only because it was \
+         missing. The store has later writes, so nothing was changed. To continue with the store, \
+         move {dump} to another directory. To load it instead, move {outdated} to another directory",
+        dump = dump.display(),
+        outdated = outdated.display()
+    ))
+}
+
+/// Returns what a refusal adds after a failed save, and if the files are the seed of the store.
+fn further_advice(config: &Config, is_seed: bool) -> String {
+    let mut advice = String::new();
+    let outdated = outdated_path(config);
+    if outdated.is_file() {
+        advice += ". If the last save failed for lack of space, a file that was copied here since may \
+                   be incomplete. ";
+        advice += &earlier_store::describe_space(&config.dir);
+    }
+    if is_seed {
+        advice += ". The store was created from a file with the same content: if it is meant to replace \
+                   the data at each start, set the variable ARYAVARTH_KEEP_REPLACED_DATA=no";
+        if outdated.is_file() {
+            advice += &format!(", and move {} to another directory", outdated.display());
+        }
+    }
+    advice
+}
+
+fn refusal(files: Files, role: Role, names: &str, folder: &Path) -> String {
+    let (store, list) = (folder.display(), folder.join(LIST));
+    let forget = format!("remove {}", list.display());
+    let start = "the store and the files beside it have diverged";
+    if matches!(files, Files::Removed | Files::PartlyRemoved) {
+        return format!(
+            "{start}: {names} was removed, but the store has data. Nothing was changed. To continue \
+             with the store, {forget}. To start empty, move {store} and the other files of Redis to \
+             another directory"
+        );
+    }
+    let steps = match (role, files) {
+        (Role::Node, _) => {
+            "start a single server on them in a new directory, and `migrate` from it".to_owned()
+        }
+        (_, Files::Unclear) => format!(
+            "move {store} to another directory, and choose the kind of files with `appendonly`"
+        ),
+        _ => format!("move {store} to another directory"),
+    };
+    format!(
+        "{start}, and each may have writes that the other lacks: the store has not left {names} as \
+         they are. Nothing was changed. To continue with the store, move these files to another \
+         directory, and {forget}. To load them instead, {steps}"
+    )
+}
+
+/// Adds the files that were renamed, or that a client has received from the last server.
+fn recognise(config: &Config, known: &mut KnownFiles) -> io::Result<()> {
+    for file in files_with_data(config) {
+        if known.relation(&file).is_none() {
+            known.follow_rename(&file);
+        }
+    }
+    // The volume may have been too full to note that the server has set the RDB file aside.
+    known.follow_rename(&outdated_path(config));
+    known.note_if_just_sent(&dump_path(config))
+}
+
+/// Whether a file is of the kind that `appendonly` chooses.
+fn is_chosen(config: &Config, choice: Choice, file: &Path) -> bool {
+    match choice {
+        Choice::Rdb => file == dump_path(config),
+        Choice::AppendOnly => file != dump_path(config) || !AppendOnly::of(config).exists(),
+        Choice::Open => true,
+    }
+}
+
+/// What only an open store can say.
+#[derive(Clone, Copy)]
+struct Facts {
+    id: u64,
+    last: Sequence,
+    is_empty: bool,
+}
+
+struct Inspection<'a> {
+    config: &'a Config,
+    sources: &'a Sources,
+    role: Role,
+    folder: &'a Path,
+    known: KnownFiles,
+    /// The fingerprint of the file that had all data at the last stop.
+    saved: Option<String>,
+    /// Read at most once, as that takes as long as a start.
+    facts: Option<Option<Facts>>,
+}
+
+impl Inspection<'_> {
+    /// The state of the files, and those that have changed.
+    fn files(&mut self) -> io::Result<(Files, Vec<PathBuf>)> {
+        let (config, dump) = (self.config, dump_path(self.config));
+        let (append_only, all) = (AppendOnly::of(config), files_with_data(config));
+        let choice = Choice::of(config, self.sources);
+        let (mut state, mut changed) = (Files::Unchanged, Vec::new());
+        for file in &all {
+            let is_chosen = self.role == Role::Node || is_chosen(config, choice, file);
+            let own = if is_chosen { self.file(file, choice)? } else { Files::Unchanged };
+            if own != Files::Unchanged {
+                state = state.max(own);
+                changed.push(file.clone());
+            }
+        }
+        let names = instances::names(config);
+        let removed = match choice {
+            Choice::Open => None,
+            Choice::AppendOnly if append_only.exists() => None,
+            Choice::AppendOnly if self.known.names().last() == Some(&names) => {
+                Some(append_only.manifest().to_owned())
+            }
+            // Without `appendonly`, the last server has left its data in the RDB file.
+            Choice::Rdb | Choice::AppendOnly => {
+                (self.known.expects(&dump) && !all.contains(&dump)).then_some(dump)
+            }
+        };
+        if let Some(removed) = removed.filter(|_| changed.is_empty()) {
+            let is_all = all.is_empty() && !append_only.exists();
+            return Ok((if is_all { Files::Removed } else { Files::PartlyRemoved }, vec![removed]));
+        }
+        // After a crash, the manifest is marked as outdated, and a load would read nothing.
+        let loaded = self.files_to_load();
+        let is_loaded = changed.iter().any(|file| loaded.contains(file));
+        let is_harmless = state <= Files::Rewritten && self.role == Role::Node
+            || state <= Files::EarlierState && self.known.is_empty();
+        let is_clear = changed.is_empty() || is_loaded || is_harmless;
+        Ok((if is_clear { state } else { Files::Unclear }, changed))
+    }
+
+    fn file(&mut self, file: &Path, choice: Choice) -> io::Result<Files> {
+        let content = fingerprint(file)?;
+        let was_passed_over = choice != Choice::Open && self.role == Role::Single;
+        match self.known.relation(file) {
+            Some(Relation::Ignored) if was_passed_over => return Ok(Files::Unclear),
+            // The store has the same data.
+            Some(_) if self.saved.as_ref() == Some(&content) => return Ok(Files::Unchanged),
+            Some(_) if !self.known.is_rewritten(file) => return Ok(Files::Unchanged),
+            // Only an operator of Redis expects that such a file replaces later writes.
+            Some(_) if choice == Choice::Open && self.role == Role::Single => {
+                return Ok(Files::Unclear);
+            }
+            Some(_) => return Ok(Files::Rewritten),
+            None => {}
+        }
+        let seen = fs::read_to_string(self.config.dir.join(SEEN)).ok();
+        if seen.as_ref().is_some_and(|seen| seen.lines().any(|line| line == content)) {
+            return Ok(Files::Unchanged);
+        }
+        let Header { sequence: Some(sequence), store, .. } = Header::of(file) else {
+            return Ok(Files::OfRedis);
+        };
+        // A build with that file wrote no id into its RDB files.
+        let is_same = |facts: &Facts| store.map_or(seen.is_some(), |id| id == facts.id);
+        Ok(match self.facts()?.filter(is_same) {
+            None => Files::OfAnotherStore,
+            Some(facts) if sequence > facts.last => Files::LaterState,
+            Some(facts) if sequence == facts.last && seen.is_some() => Files::Unchanged,
+            Some(_) => Files::EarlierState,
+        })
+    }
+
+    fn store(&mut self) -> io::Result<Store> {
+        Ok(match (self.saved.is_some(), self.known.is_in_place()) {
+            (true, true) => Store::Saved,
+            (true, false) => Store::SavedCopy,
+            _ if self.role == Role::Single && self.has_no_own_data()? => Store::Empty,
+            _ if self.known.is_empty() => Store::Unlisted,
+            (false, true) => Store::InPlace,
+            (false, false) => Store::Copied,
+        })
+    }
+
+    /// Decides what becomes of a store with data of its own, now that the files are to replace it.
+    fn fate_of_replaced(&self, state: Files) -> io::Result<Fate> {
+        let config = self.config;
+        let files = self.files_to_load();
+        // A file that was only written again may be an accident, such as `touch`.
+        if config.keep_replaced_data == Switch::No && state != Files::Rewritten {
+            check_readable(config, &files).map_err(io::Error::other)?;
+            return Ok(Fate::Discarded);
+        }
+        // The store is not smaller than an RDB file, but may be much smaller than append-only files.
+        let dump = dump_path(config);
+        let needed = if files.contains(&dump) { dump.metadata()?.len() } else { 0 };
+        earlier_store::check_room(&config.dir, needed).map(|()| Fate::Kept)
+    }
+
+    fn files_to_load(&self) -> Vec<PathBuf> {
+        files_to_load(self.config, self.sources, &self.config.dir).unwrap_or_default()
+    }
+
+    /// Whether the present files have the content of those from which the store was created.
+    fn are_files_origin(&self) -> bool {
+        let is_same = |origin: &Origin| {
+            digest(&self.files_to_load()).is_ok_and(|content| content == origin.digest)
+        };
+        self.known.origin().is_some_and(is_same)
+    }
+
+    /// Whether the store is empty, or was loaded from files with the content of the present ones and
+    /// has not been written since. An entry point that copies the same file at each start leaves it so.
+    fn has_no_own_data(&mut self) -> io::Result<bool> {
+        let Some(facts) = self.facts()? else { return Ok(false) };
+        let is_unchanged = self.known.origin().is_some_and(|it| it.sequence == facts.last.0);
+        Ok(facts.is_empty || is_unchanged && self.are_files_origin())
+    }
+
+    /// `None` if the store waits for its turn, or is unreadable, which is a usual reason to put a
+    /// backup back.
+    fn facts(&mut self) -> io::Result<Option<Facts>> {
+        if self.facts.is_none() && !instances::is_waiting(self.folder) {
+            let options = Options::default().access(StoreAccess::ReadOnly);
+            self.facts = Some(match KvStore::open_with(&self.config.dir, options) {
+                Err(error @ Error::Locked { .. }) => return Err(io::Error::other(error)),
+                opened => opened.ok().map(|store| Facts {
+                    id: store.id(),
+                    last: store.last_version(),
+                    is_empty: store.stats().quarantined_segments == 0
+                        && store.keyspaces().iter().all(|keyspace| keyspace.len == 0),
+                }),
+            });
+        }
+        Ok(self.facts.flatten())
+    }
+}
+
+/// Notes that the server continues beside the present files, of which it has just read `loaded`.
+pub(super) fn note_files(config: &Config, sources: &Sources, loaded: &[PathBuf]) {
+    let (files, dump) = (files_with_data(config), dump_path(config));
+    let is_chosen = |file: &PathBuf| match Choice::of(config, sources) {
+        _ if config.cluster == Switch::Yes => true,
+        _ if !loaded.is_empty() => (*file == dump) == loaded.contains(&dump),
+        choice => is_chosen(config, choice, file),
+    };
+    let mut is_earlier_state = false;
+    let noted = own_files::update_list(config, |known| {
+        recognise(config, known)?;
+        known.forget_transfer();
+        known.forget_all_but(&files);
+        for file in &files {
+            if !is_chosen(file) && known.relation(file).is_none() {
+                let file = file.display();
+                tracing::warn!(%file, "file not loaded: `appendonly` chooses the other kind");
+            }
+            let is_open = Choice::of(config, sources) == Choice::Open;
+            let is_superseded = is_chosen(file) || is_open;
+            known
+                .note(file, if is_superseded { Relation::Superseded } else { Relation::Ignored })?;
+        }
+        known.refresh();
+        is_earlier_state = known.is_earlier_state(&dump);
+        Ok(())
+    });
+    let seen = config.dir.join(SEEN);
+    if let Err(error) =
+        noted.and_then(|()| if seen.exists() { fs::remove_file(seen) } else { Ok(()) })
+    {
+        tracing::warn!(%error, "files of Redis not noted: the next start may ask to move them away");
+    }
+    if is_earlier_state && is_chosen(&dump) && config.cluster == Switch::No {
+        tracing::info!(
+            file = %dump.display(),
+            store = %config.dir.join(SEGMENTS).display(),
+            "RDB file not loaded: the store may have later writes; to go back to the file, stop the \
+             server with SHUTDOWN NOSAVE, and move the store and any append-only files to another \
+             directory"
+        );
+    }
+}

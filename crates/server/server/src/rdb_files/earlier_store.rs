@@ -1,0 +1,154 @@
+//! The store that has made room for the load of files that were put back.
+//!
+//! ```text
+//!  segments ─ a load begins ─▶ segments-during-load ─ it succeeds ─▶ segments-before-redis-TIME
+//!   │  ▲                                │
+//!   │  └─ it fails, or is interrupted ──┘
+//!   └─ it is not needed any more ─▶ segments-discarded ─▶ removed
+//! ```
+//!
+//! The name of the folder is the only state, so the next start can finish each step.
+//!
+//! A kept store may have the only copy of some writes, so the server never removes it. Instead, it
+//! refuses to replace another store once there are [`MAX_KEPT`], or if the volume has no room.
+
+#![allow(clippy::disallowed_methods, reason = "the engine does not know these folders")]
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use aryavarth::SEGMENTS;
+use aryavarth_base::clock;
+use aryavarth_diagnostics::known_files::end_handover;
+
+use super::found::{MARK, Mark, sync_directory};
+use super::{instances, space};
+
+pub(super) const DURING_LOAD: &str = "segments-during-load";
+pub(super) const DISCARDED: &str = "segments-discarded";
+/// The start of the name of each kept store.
+pub(super) const KEPT: &str = "segments-before-redis-";
+/// Maximum number of kept stores in a directory.
+const MAX_KEPT: usize = 3;
+
+/// Returns the folders of the kept stores, the oldest first.
+fn kept_stores(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut folders = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(KEPT) {
+            folders.push(entry.path());
+        }
+    }
+    folders.sort();
+    Ok(folders)
+}
+
+/// Fails with the ways out if no further store may be kept, or if a load that needs at least `needed`
+/// bytes cannot fit beside the present store.
+pub(super) fn check_room(directory: &Path, needed: u64) -> io::Result<()> {
+    let kept = kept_stores(directory)?;
+    let free = space::free_space(directory);
+    let (problem, surplus) = if needed > free {
+        let (needed, free) = (space::mebibytes(needed), space::mebibytes(free));
+        (format!("loading them needs at least {needed}, while the volume has {free} free"), 1)
+    } else if kept.len() >= MAX_KEPT {
+        (format!("{} earlier stores are kept already", kept.len()), kept.len() + 1 - MAX_KEPT)
+    } else {
+        return Ok(());
+    };
+    let oldest = &kept[..surplus.min(kept.len())];
+    let remedy = match oldest.is_empty() {
+        true => "enlarge the volume".to_owned(),
+        false => format!("remove the oldest kept store: {}", removal_command(oldest)),
+    };
+    Err(io::Error::other(format!(
+        "the files of Redis were replaced or removed, but {problem}. The store may have writes that \
+         exist nowhere else, so nothing was changed. To keep it and go on, {remedy}. To remove it \
+         instead, as when the data is meant to be replaced at each start, set the variable \
+         ARYAVARTH_KEEP_REPLACED_DATA=no"
+    )))
+}
+
+/// Returns sentences for an operator on the free space, and on the kept stores that take some of it.
+pub(super) fn describe_space(directory: &Path) -> String {
+    let free = format!("The volume has {} free", space::mebibytes(space::free_space(directory)));
+    match kept_stores(directory).unwrap_or_default().as_slice() {
+        [] => free,
+        kept => format!("{free}. To remove the kept earlier stores: {}", removal_command(kept)),
+    }
+}
+
+fn removal_command(folders: &[PathBuf]) -> String {
+    let quoted: Vec<String> = folders.iter().map(|it| format!("'{}'", it.display())).collect();
+    format!("rm -r {}", quoted.join(" "))
+}
+
+/// Removes the store, whose data exists elsewhere, or is not wanted by the operator.
+pub(super) fn discard(directory: &Path) -> io::Result<()> {
+    end_handover(directory)?;
+    rename(directory, SEGMENTS, DISCARDED)?;
+    remove_discarded(directory)
+}
+
+fn remove_discarded(directory: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(directory.join(DISCARDED)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+pub(super) fn move_aside(directory: &Path) -> io::Result<()> {
+    rename(directory, SEGMENTS, DURING_LOAD)
+}
+
+/// Called after a failed load, when its store and its mark are gone.
+pub(super) fn move_back(directory: &Path) -> io::Result<()> {
+    if !directory.join(DURING_LOAD).exists() {
+        return Ok(());
+    }
+    rename(directory, DURING_LOAD, SEGMENTS)
+}
+
+/// Called after a successful load, or if there is nothing to load. The operator removes the folder.
+pub(super) fn retire(directory: &Path) -> io::Result<()> {
+    if !directory.join(DURING_LOAD).exists() {
+        return Ok(());
+    }
+    end_handover(directory)?;
+    let kept = format!("{KEPT}{}", clock::wall().as_millis());
+    rename(directory, DURING_LOAD, &kept)?;
+    tracing::warn!(
+        kept,
+        "the files of Redis were replaced or removed: the earlier store is kept; remove it when you \
+         no longer need it, as a start refuses to keep more than {MAX_KEPT}"
+    );
+    Ok(())
+}
+
+/// Undoes a load, or completes a removal, that an earlier start has left unfinished.
+pub(super) fn recover(directory: &Path) -> io::Result<()> {
+    if directory.join(DISCARDED).exists() {
+        remove_discarded(directory)?;
+    }
+    let mark = directory.join(MARK);
+    let is_aside = directory.join(DURING_LOAD).exists();
+    // The load may be that of another server.
+    if mark.exists() && (is_aside || instances::is_any_waiting(directory)) {
+        let left = Mark::left_at(&mark).map_err(io::Error::other)?;
+        left.map_or(Ok(()), |mark| mark.abandon()).map_err(io::Error::other)
+    } else if !is_aside {
+        Ok(())
+    } else if directory.join(SEGMENTS).exists() {
+        retire(directory)
+    } else {
+        move_back(directory)
+    }
+}
+
+fn rename(directory: &Path, from: &str, to: &str) -> io::Result<()> {
+    let target = directory.join(to);
+    fs::rename(directory.join(from), &target)?;
+    sync_directory(&target)
+}

@@ -1,0 +1,389 @@
+//! Loads the files of a Redis, by commands: `RESTORE` for the keys of an RDB file, and those of an append-only file
+//! as they are.
+
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the files belong to Redis, and are no part of the store"
+)]
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use aryavarth::limits::MAX_VALUE_LENGTH;
+use aryavarth_base::clock;
+use aryavarth_diagnostics::known_files::{Origin, digest_while};
+use aryavarth_os::process::usable_memory;
+use aryavarth_resp::cmd;
+use aryavarth_settings::{Config, Switch};
+use aryavarth_types::append_only::{Commands, CommandsError};
+use aryavarth_types::rdb::{Item, RdbError, RdbReader, is_rdb_file};
+
+use super::applier::{Applier, cause_of, commands_for, spools_in};
+use super::found::Found;
+use super::indexes::{Flushes, drop_indexes_but};
+use super::recent_keys::RecentKeys;
+use super::save::{check_running, dump_path};
+use super::{own_files, space};
+use crate::server::Server;
+
+/// Number of batches on their way.
+const BATCHES_IN_FLIGHT: usize = 2;
+/// Seconds between two lines of the log.
+const REPORT_INTERVAL: u64 = 5;
+
+/// Why the data of a Redis cannot be loaded. Each text says what the operator can do.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    #[error("cannot load {}: {error}; {}", path.display(), ways_out(error))]
+    Rdb { path: PathBuf, error: RdbError },
+    #[error("cannot load {}: {error}; to start without all later writes, keep a copy of the \
+             file and truncate it at that offset", path.display())]
+    Commands { path: PathBuf, error: CommandsError },
+    #[error("cannot load {}: not a manifest of append-only files; to start without them, move \
+             their directory elsewhere", path.display())]
+    Manifest { path: PathBuf },
+    #[error("cannot load {}: the files lack later writes of their store, as they were copied without \
+             BGREWRITEAOF, or after a crash; use the folder `segments` of that server, or remove \
+             the first line to lose these writes", path.display())]
+    Outdated { path: PathBuf },
+    #[error("cannot load {} at offset {offset}: {detail}; {}", path.display(), after_refusal(detail))]
+    Refused { path: PathBuf, offset: u64, detail: String },
+    #[error("another server loads the data of Redis in {}: wait for it, or stop it", path.display())]
+    Locked { path: PathBuf },
+    #[error("{} has a reserved name, but other content: move it elsewhere", path.display())]
+    ForeignMark { path: PathBuf },
+    #[error("cannot use {}: {source}", path.display())]
+    Io { path: PathBuf, source: io::Error },
+}
+
+/// Never start empty beside old data: the operator decides.
+const WAYS_OUT: &str = "to load what can be read, start once with the variable ARYAVARTH_SKIP_UNREADABLE=yes; to start \
+                        without this file, move it to another directory";
+/// Maximum number of log lines about what was skipped.
+const MOST_REPORTED: u64 = 100;
+
+/// After most errors, the keys in the rest of the file cannot be counted. So it is never skipped.
+fn ways_out(error: &RdbError) -> &'static str {
+    match error {
+        RdbError::Checksum { .. } => WAYS_OUT,
+        _ => {
+            "the number of keys in the rest is unknown: to start without this file, move it to \
+             another directory; `aryavarth import FILE` then copies the keys before that place"
+        }
+    }
+}
+
+/// Skipping does not help if the store has no room.
+fn after_refusal(error: &str) -> &'static str {
+    match cause_of(error) {
+        "MISCONF" => {
+            "enlarge the volume, or remove what earlier loads have kept: the folders \
+             `segments-before-redis-*` and `redis-originals`. If the files replace a store that you no \
+             longer need, start once with the variable ARYAVARTH_KEEP_REPLACED_DATA=no, which removes \
+             that store before the load"
+        }
+        "OOM" => "give the server more memory",
+        _ => WAYS_OUT,
+    }
+}
+
+/// Loads all files, makes the keys durable, and serves clients from then on.
+///
+/// # Errors
+/// [`LoadError`]. The server must stop then.
+pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError> {
+    // If a file cannot be read, the load says why.
+    let content = digest_while(&found.files, || check_running(&server.data)).ok();
+    read_files(server, &found.files)?;
+    server.data.sync().map_err(|error| wrong(found.mark.path(), io::Error::other(error)))?;
+    let config = server.config.current();
+    let sequence = server.data.last_version();
+    super::divergence::note_files(&config, server.config.sources(), &found.files);
+    // Without this note, the next load keeps the store, which is always safe.
+    let _ = own_files::update_list(&config, |known| {
+        known.set_origin(content.map(|digest| Origin { digest, sequence: sequence.0 }));
+        Ok(())
+    });
+    if found.files == [dump_path(&config)] {
+        server.checkpoints.set_saved(sequence, 0);
+    }
+    // Before clients can write: otherwise the next start would remove their writes.
+    found.mark.clear().map_err(|source| wrong(found.mark.path(), source))?;
+    if let Err(error) = super::earlier_store::retire(&config.dir) {
+        tracing::warn!(%error, "earlier store not renamed: the next start tries again");
+    }
+    own_files::take_over(&config, server.config.sources());
+    space::warn_if_short(&config, &server.data.store_stats());
+    server.loading.end();
+    Ok(())
+}
+
+/// Reads the RDB parts of these files to their end, without storing anything. A store must not be
+/// removed for a file that is truncated or corrupt.
+pub(super) fn check_readable(config: &Config, files: &[PathBuf]) -> Result<(), LoadError> {
+    for path in files {
+        let file = File::open(path).map_err(|source| wrong(path, source))?;
+        let mut file = BufReader::with_capacity(1 << 20, file);
+        let is_rdb = is_rdb_file(file.fill_buf().map_err(|source| wrong(path, source))?);
+        if !is_rdb && *path != dump_path(config) {
+            continue;
+        }
+        let failed = |error| LoadError::Rdb { path: path.clone(), error };
+        let mut reader = RdbReader::open_base(file, MAX_VALUE_LENGTH)
+            .map_err(failed)?
+            .within(memory_for_input())
+            .in_pieces(spools_in(config.dir.clone()));
+        loop {
+            match reader.read() {
+                Ok(Some(_)) => {}
+                Ok(None) => break,
+                Err(RdbError::Checksum { .. }) if config.skip_unreadable == Switch::Yes => break,
+                Err(error) => return Err(failed(error)),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Writes the keys of the files to the store. Returns the number of skipped items.
+pub(super) fn read_files(server: &Arc<Server>, files: &[PathBuf]) -> Result<u64, LoadError> {
+    // Nothing expires during the load: a later command may extend a lifetime, or depend on the key.
+    server.data.expiry_clock().unset();
+    let directory = server.spool_directory();
+    let applier = Applier::open(&server.workers).map_err(|source| wrong(&directory, source))?;
+    let mut loader = Loader {
+        directory,
+        server,
+        flushes: Flushes { has_search: false },
+        applier,
+        keys: RecentKeys::default(),
+        path: PathBuf::new(),
+        before: 0,
+        reported: clock::monotonic().as_secs(),
+        skips: server.config.current().skip_unreadable == Switch::Yes,
+        skipped: 0,
+        must_be_rdb: false,
+        may_be_truncated: false,
+    };
+    for (number, path) in files.iter().enumerate() {
+        tracing::info!(file = %path.display(), "loading the data of Redis");
+        path.clone_into(&mut loader.path);
+        let config = server.config.current();
+        loader.must_be_rdb = path.ends_with(config.dbfilename.as_str());
+        loader.may_be_truncated =
+            number + 1 == files.len() && config.aof_load_truncated == Switch::Yes;
+        loader.file()?;
+    }
+    server.data.expiry_clock().set(0);
+    let seconds = server.loading.seconds();
+    let skipped = loader.skipped;
+    tracing::info!(
+        keys = server.data.databases().key_count(),
+        skipped,
+        seconds,
+        "data of Redis loaded"
+    );
+    Ok(skipped)
+}
+
+fn wrong(path: &Path, source: io::Error) -> LoadError {
+    LoadError::Io { path: path.to_owned(), source }
+}
+
+/// Adds to the reason for a refusal how much else of the RDB file would be lost.
+fn with_others(reason: String, mut reader: RdbReader<impl BufRead>) -> String {
+    let items = std::iter::from_fn(|| reader.read().ok().flatten());
+    match items.map(commands_for).filter(Result::is_err).count() {
+        0 => reason,
+        others => format!("{reason}; further keys or data that cannot be kept: {others}"),
+    }
+}
+
+struct Loader<'s> {
+    server: &'s Server,
+    flushes: Flushes,
+    applier: Applier<'static>,
+    keys: RecentKeys,
+    /// That of the store.
+    directory: PathBuf,
+    /// The current file.
+    path: PathBuf,
+    /// Length of the files before it.
+    before: u64,
+    /// When the progress was logged last, in seconds of the monotonic clock.
+    reported: u64,
+    /// Whether to go on after an error. Otherwise the first one ends the load.
+    skips: bool,
+    /// Number of keys, commands and other data that were skipped.
+    skipped: u64,
+    /// Whether the current file has the name of the RDB file. An empty one would be a valid append-only file.
+    must_be_rdb: bool,
+    /// Whether the last command of the current file may be incomplete.
+    may_be_truncated: bool,
+}
+
+impl Loader<'_> {
+    fn file(&mut self) -> Result<(), LoadError> {
+        let path = self.path.clone();
+        let failed = |source| wrong(&path, source);
+        let file = File::open(&path).map_err(failed)?;
+        let length = file.metadata().map_err(failed)?.len();
+        let mut file = BufReader::with_capacity(1 << 20, file);
+        if self.must_be_rdb {
+            // Redis, too, ignores what follows its end.
+            self.rdb_file(file)?;
+        } else if is_rdb_file(file.fill_buf().map_err(failed)?) {
+            let (rest, offset) = self.rdb_file(file)?;
+            self.commands(rest, offset)?;
+        } else {
+            self.commands(file, 0)?;
+        }
+        self.flush(0)?;
+        self.before += length;
+        Ok(())
+    }
+
+    /// Loads an RDB file. Returns what follows it in the file.
+    fn rdb_file<R: BufRead>(&mut self, file: R) -> Result<(R, u64), LoadError> {
+        let path = self.path.clone();
+        let failed = |error| LoadError::Rdb { path: path.clone(), error };
+        let mut reader = RdbReader::open_base(file, MAX_VALUE_LENGTH)
+            .map_err(failed)?
+            .within(memory_for_input())
+            .in_pieces(spools_in(self.directory.clone()));
+        let mut offset = reader.offset();
+        loop {
+            let before = reader.offset();
+            let read = reader.read();
+            // An item that the reader had queued must not get the offset of the next key.
+            if reader.offset() > before {
+                offset = before;
+            }
+            self.flushes.has_search |= matches!(read, Ok(Some(Item::Index(_))));
+            if let Ok(Some(item)) = &read {
+                self.keys.note(offset, item);
+            }
+            match read {
+                Ok(None) => break,
+                Ok(Some(item)) => match commands_for(item) {
+                    Ok(commands) => commands.iter().for_each(|it| self.applier.add(it, offset)),
+                    Err(detail) if self.skips => self.skip(self.refused(offset, detail))?,
+                    Err(detail) => return Err(self.refused(offset, with_others(detail, reader))),
+                },
+                Err(error @ RdbError::Checksum { .. }) => {
+                    self.skip(failed(error))?;
+                    break;
+                }
+                Err(error) => return Err(failed(error)),
+            }
+            self.send_if_full(offset)?;
+        }
+        self.flush(0)?;
+        let offset = reader.offset();
+        for removal in std::mem::take(&mut self.keys).into_removals() {
+            self.applier.add(&removal, offset);
+        }
+        // The next file begins with database 0.
+        self.select_first(offset)?;
+        Ok((reader.into_rest(), offset))
+    }
+
+    fn select_first(&mut self, offset: u64) -> Result<(), LoadError> {
+        self.applier.add(&cmd("SELECT").number(0), offset);
+        self.send_if_full(offset)
+    }
+
+    /// Reports `error` and goes on, if the operator has asked for that.
+    fn skip(&mut self, error: LoadError) -> Result<(), LoadError> {
+        if !self.skips {
+            return Err(error);
+        }
+        self.skipped += 1;
+        if self.skipped <= MOST_REPORTED {
+            let text = error.to_string();
+            let what = text.strip_suffix(WAYS_OUT).unwrap_or(&text).trim_end_matches("; ");
+            tracing::warn!("skipped: {what}");
+        }
+        Ok(())
+    }
+
+    fn refused(&self, offset: u64, detail: String) -> LoadError {
+        LoadError::Refused { path: self.path.clone(), offset, detail }
+    }
+
+    /// Runs the commands of an append-only file. The last one may be truncated, as after a power cut.
+    fn commands(&mut self, file: impl BufRead, from: u64) -> Result<(), LoadError> {
+        let mut commands = Commands::new(file, from).within(memory_for_input());
+        loop {
+            let offset = commands.offset();
+            let mut kept_indexes = None;
+            let added = self.applier.add_packed(offset, |batch| {
+                let start = batch.len();
+                let count = commands.read(batch);
+                count.inspect(|_| kept_indexes = self.flushes.find(&batch[start..]))
+            });
+            if let Some(kept) = kept_indexes {
+                self.flush(0)?;
+                drop_indexes_but(self.server, &kept)
+                    .map_err(|error| self.refused(offset, error.to_string()))?;
+            }
+            match added {
+                Ok(0) => break,
+                Ok(_) => self.send_if_full(offset)?,
+                Err(CommandsError::Truncated { offset }) if self.may_be_truncated => {
+                    let file = self.path.display();
+                    tracing::warn!(%file, offset, "the last command is truncated: ignored");
+                    break;
+                }
+                Err(error) => {
+                    // An earlier command may have been refused.
+                    self.flush(0)?;
+                    // It is not known where the next command begins.
+                    return Err(LoadError::Commands { path: self.path.clone(), error });
+                }
+            }
+        }
+        if commands.offset() > from {
+            self.select_first(commands.offset())?;
+        }
+        Ok(())
+    }
+
+    fn send_if_full(&mut self, offset: u64) -> Result<(), LoadError> {
+        if !self.applier.is_full() {
+            return Ok(());
+        }
+        self.flush(BATCHES_IN_FLIGHT - 1)?;
+        self.report(offset);
+        Ok(())
+    }
+
+    fn flush(&mut self, in_flight: usize) -> Result<(), LoadError> {
+        let refused = self.applier.flush(in_flight).map_err(|source| wrong(&self.path, source))?;
+        for command in self.keys.explain(refused, in_flight) {
+            let is_lasting = command.is_lasting();
+            let error = self.refused(command.offset, command.error);
+            if is_lasting { self.skip(error)? } else { return Err(error) }
+        }
+        Ok(())
+    }
+
+    fn report(&mut self, offset: u64) {
+        let loading = &self.server.loading;
+        loading.loaded_bytes.store(self.before + offset, Ordering::Relaxed);
+        let now = clock::monotonic().as_secs();
+        if now >= self.reported + REPORT_INTERVAL {
+            self.reported = now;
+            let percent = (loading.part() * 100.0) as u64;
+            tracing::info!(percent, file = %self.path.display(), "loading the data of Redis");
+        }
+    }
+}
+
+/// Maximum memory for one value, command or transaction of a file or a source, in bytes.
+pub(crate) fn memory_for_input() -> u64 {
+    aryavarth_keyspace::memory::memory_for_input(usable_memory())
+}

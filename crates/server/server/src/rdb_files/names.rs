@@ -1,0 +1,139 @@
+//! Keeps the names that clients and settings choose away from the files of the server.
+//!
+//! A client may only choose names that the server never uses: `*.rdb`, and paths below `backups/`. So a
+//! new file of the server needs no entry here to be safe from clients.
+
+#![allow(clippy::disallowed_methods, reason = "these paths are no part of the store")]
+
+use std::path::{Component, Path, PathBuf};
+
+use aryavarth::SEGMENTS;
+use aryavarth_connections::clients::Origin;
+use aryavarth_diagnostics::known_files::HANDOVER;
+use aryavarth_keyspace::error::CommandError;
+use aryavarth_settings::{Config, SetError};
+
+use super::{divergence, earlier_store, found, instances, own_files, store_copy};
+
+/// The only folder of `dir` in which a client may create copies of the store.
+const BACKUPS: &str = "backups";
+/// Marks the directory of a node. Several nodes may share a machine.
+pub(super) const NODE_FILE: &str = "cluster.toml";
+
+/// The names in `dir` that belong to the store, the node or the server.
+const OWN: [&str; 17] = [
+    SEGMENTS,
+    "logs",
+    NODE_FILE,
+    "cluster.topology",
+    "cluster.marks",
+    "cluster.lost",
+    "cluster.unconfirmed",
+    "cluster.fork",
+    "cluster.differences",
+    "cluster.version",
+    HANDOVER,
+    found::MARK,
+    earlier_store::DURING_LOAD,
+    earlier_store::DISCARDED,
+    divergence::SEEN,
+    own_files::ORIGINALS,
+    store_copy::FOLDER,
+];
+
+/// Refuses settings that give a file of Redis the name of a file of the server.
+pub(crate) fn check_settings(config: &Config) -> Result<(), String> {
+    for (option, name) in [
+        ("dbfilename", config.dbfilename.as_str()),
+        ("appendfilename", config.appendfilename.as_str()),
+        ("appenddirname", config.appenddirname.as_str()),
+    ] {
+        if name == ".."
+            || name.starts_with(instances::WAITING)
+            || name.starts_with(earlier_store::KEPT)
+            || OWN.iter().any(|own| own.eq_ignore_ascii_case(name))
+        {
+            return Err(format!("{option}: the name `{name}` is reserved; choose another one"));
+        }
+    }
+    Ok(())
+}
+
+/// Checks one pair of a `CONFIG SET`.
+pub(crate) fn check_change(
+    config: &Config,
+    client: &Origin,
+    (name, value): (&[u8], &[u8]),
+) -> Result<(), SetError> {
+    let why = match value {
+        _ if !name.eq_ignore_ascii_case(b"dbfilename") => return Ok(()),
+        _ if value == config.dbfilename.as_str().as_bytes() => return Ok(()),
+        _ if !client.is_enabled_by(config.enable_protected_configs) => "can't set protected config",
+        [_, .., b'.', b'r', b'd', b'b'] => return Ok(()),
+        _ => "dbfilename must end with .rdb",
+    };
+    Err(SetError::Failed { name: String::from_utf8_lossy(name).into_owned(), why: why.to_owned() })
+}
+
+/// The directory for `BGSAVE TO`, without symbolic links. Blocks.
+pub(crate) fn target_of_copy(
+    config: &Config,
+    client: &Origin,
+    target: &Path,
+) -> Result<PathBuf, CommandError> {
+    let unusable = || CommandError::text("ERR the path cannot be resolved: write it without ..");
+    let target = resolve(&config.dir.join(target)).ok_or_else(unusable)?;
+    let own = resolve(&config.dir).ok_or_else(unusable)?;
+    let backups = resolve(&own.join(BACKUPS)).ok_or_else(unusable)?;
+    let refuse = |why| {
+        let backups = backups.display();
+        Err(CommandError::new(format!("ERR {why}: choose a directory below {backups}")))
+    };
+    // Compares prefixes, to protect the temporary files beside these paths, too.
+    let is_taken = |path: PathBuf| {
+        target.as_os_str().as_encoded_bytes().starts_with(path.as_os_str().as_encoded_bytes())
+    };
+    let files = [&config.aclfile, &config.logfile, &config.unixsocket].into_iter().flatten();
+    let archive = config.backup_to.reveal().and_then(|url| url.strip_prefix("file://"));
+    if files.filter_map(|path| resolve(path)).any(is_taken)
+        || archive.and_then(|path| resolve(path.as_ref())).is_some_and(|it| target.starts_with(it))
+    {
+        return Err(CommandError::text("ERR a setting uses this path: choose another directory"));
+    }
+    if target.starts_with(&backups) {
+        Ok(target)
+    } else if target.ancestors().any(|it| it == own || it.join(NODE_FILE).exists()) {
+        refuse("the directory of a server is reserved for its own files")
+    } else if client.is_local() || client.is_enabled_by(config.enable_protected_configs) {
+        Ok(target)
+    } else {
+        refuse("this path needs a client of the same machine, or enable-protected-configs yes")
+    }
+}
+
+/// The absolute form of a path whose end may not exist yet. `None` if that end has `..`.
+fn resolve(path: &Path) -> Option<PathBuf> {
+    let path = std::path::absolute(path).ok()?;
+    let (existing, mut real) =
+        path.ancestors().find_map(|it| Some((it, it.canonicalize().ok()?)))?;
+    for part in path.strip_prefix(existing).ok()?.components() {
+        let Component::Normal(name) = part else { return None };
+        real.push(name);
+    }
+    Some(real)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_of_another_machine_copies_only_to_the_folder_of_backups() {
+        let (scratch, mut config) = (tempfile::tempdir().unwrap(), Config::default());
+        config.dir = scratch.path().join("data");
+        let address = ([10, 0, 0, 1], 1).into();
+        let client = Origin::Network { peer: address, local: address };
+        let may_copy = |to| target_of_copy(&config, &client, &scratch.path().join(to)).is_ok();
+        assert!(may_copy("data/backups/monday") && !may_copy("elsewhere"));
+    }
+}

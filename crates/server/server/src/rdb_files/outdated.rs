@@ -1,0 +1,152 @@
+//! The RDB file that a save should have replaced.
+//!
+//! Backup scripts copy `dump.rdb` without asking whether the last save succeeded, and a Redis loads it
+//! without asking either. So a file that lacks writes loses its name when a save fails. It also loses
+//! it before the save at shutdown, because a service manager may kill the process during that save.
+//!
+//! ```text
+//!  dump.rdb ─ a save fails ─▶ dump.rdb.outdated ─ a save succeeds ─▶ removed, or in `redis-originals/`
+//! ```
+//!
+//! A rename needs no free space, and the name is the only state. The next start therefore knows that
+//! the server has moved the file, even if the volume was too full to update the list of known files.
+//!
+//! The caller must have begun a save, so that no other thread replaces the file concurrently. A
+//! transient store never uses this module, because its RDB file is the only data that it keeps.
+
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the files belong to Redis, and are no part of the store"
+)]
+
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use aryavarth::Sequence;
+use aryavarth_diagnostics::known_files::KnownFiles;
+use aryavarth_diagnostics::rdb_header::Header;
+use aryavarth_os::files::create_private;
+use aryavarth_settings::{Config, Switch};
+
+use super::found::sync_directory;
+use super::own_files;
+use super::save::dump_path;
+
+/// The start of the note that takes the place of a file whose space was needed.
+const PLACEHOLDER: &str = "The previous RDB file was removed to make room for the next one.\n";
+
+/// Whether `file` is only the note that [`PreviousFile::reclaim`] leaves.
+pub(super) fn is_placeholder(file: &Path) -> bool {
+    let mut start = [0; PLACEHOLDER.len()];
+    let read = fs::File::open(file).and_then(|file| file.read_exact_at(&mut start, 0));
+    read.is_ok() && start == PLACEHOLDER.as_bytes()
+}
+
+/// Returns the path that the RDB file has once it is outdated.
+pub(super) fn outdated_path(config: &Config) -> PathBuf {
+    config.dir.join(format!("{}.outdated", config.dbfilename.as_str()))
+}
+
+/// The RDB file of one store, under either of its names.
+pub(super) struct PreviousFile<'c> {
+    config: &'c Config,
+    store_id: u64,
+    in_place: PathBuf,
+    outdated: PathBuf,
+}
+
+impl<'c> PreviousFile<'c> {
+    pub fn of(config: &'c Config, store_id: u64) -> PreviousFile<'c> {
+        let in_place = dump_path(config);
+        PreviousFile { config, store_id, in_place, outdated: outdated_path(config) }
+    }
+
+    /// Returns the present path of the file, which may not exist.
+    pub fn path(&self) -> &Path {
+        if self.in_place.is_file() { &self.in_place } else { &self.outdated }
+    }
+
+    /// Renames the file, so that it cannot be mistaken for the data.
+    pub fn set_aside(&self) -> io::Result<()> {
+        if !self.in_place.is_file() {
+            return Ok(());
+        }
+        self.remove_outdated()?;
+        // An operator may have put an earlier file of this store here. It is kept now, because under
+        // the outdated name it would be taken for the last save, and removed.
+        if self.is_removable(&self.in_place) && self.is_backup_of_operator() {
+            own_files::keep(self.config, std::slice::from_ref(&self.in_place))?;
+        }
+        fs::rename(&self.in_place, &self.outdated)?;
+        sync_directory(&self.outdated)?;
+        self.forget_missing();
+        Ok(())
+    }
+
+    /// Removes the file that was set aside. One that another program or store wrote is kept in
+    /// `redis-originals/`.
+    pub fn remove_outdated(&self) -> io::Result<()> {
+        if !self.outdated.is_file() {
+            return Ok(());
+        }
+        if !self.is_removable(&self.outdated) {
+            let name = Path::new(self.config.dbfilename.as_str());
+            own_files::keep_as(self.config, &[(&self.outdated, name)])?;
+        }
+        fs::remove_file(&self.outdated)?;
+        self.forget_missing();
+        Ok(())
+    }
+
+    /// Frees the space of the file. A short note takes the outdated name, so that a start after a crash
+    /// still knows why the RDB file is missing, and whether the files came from Redis or from Valkey.
+    pub fn reclaim(&self) -> io::Result<()> {
+        let lineage = own_files::lineage(self.config);
+        let (name, mark) = Header { lineage, ..Header::new(self.store_id, Sequence(0)) }.setting();
+        self.set_aside()?;
+        self.remove_outdated()?;
+        writeln!(create_private(&self.outdated)?, "{PLACEHOLDER}{name} {mark}")
+    }
+
+    /// Returns the number of bytes that [`reclaim`](PreviousFile::reclaim) would free.
+    pub fn reclaimable_bytes(&self) -> u64 {
+        let path = self.path();
+        let is_kept = !self.is_removable(path) || self.is_backup_of_operator();
+        match path.metadata() {
+            Ok(file) if !is_kept && file.nlink() == 1 => file.len(),
+            _ => 0,
+        }
+    }
+
+    fn keeps_replaced_data(&self) -> bool {
+        self.config.keep_replaced_data == Switch::Yes
+    }
+
+    /// Whether `file` is empty or a state of this store, or the operator wants no replaced files.
+    fn is_removable(&self, file: &Path) -> bool {
+        !self.keeps_replaced_data()
+            || !own_files::has_data(file)
+            || Header::of(file).store == Some(self.store_id)
+    }
+
+    /// Whether the file under the name `dbfilename` is not the last save, and must be kept.
+    fn is_backup_of_operator(&self) -> bool {
+        let is_last_save = |known: KnownFiles| known.may_overwrite(&self.in_place);
+        self.keeps_replaced_data()
+            && self.in_place.is_file()
+            && !KnownFiles::read(&self.config.dir).is_ok_and(is_last_save)
+    }
+
+    /// Notes that the file is gone, because a start would otherwise assume that the operator removed it.
+    fn forget_missing(&self) {
+        let noted = own_files::update_list(self.config, |known| {
+            known.forget_missing();
+            Ok(())
+        });
+        if let Err(error) = noted {
+            tracing::warn!(%error, "files of Redis not noted");
+        }
+    }
+}

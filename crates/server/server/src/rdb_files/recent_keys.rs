@@ -1,0 +1,100 @@
+//! Connects the commands that the server refuses during the load of an RDB file with their keys.
+//!
+//! A refusal arrives up to two batches after its command, and has only an offset. This module adds
+//! the name of the key. It also remembers the keys that were loaded in pieces and have lost one of
+//! them, because a load that skips errors must not leave a part of a value behind.
+
+use std::collections::BTreeSet;
+
+use aryavarth_resp::{Command, cmd};
+use aryavarth_types::rdb::{Item, Value};
+use aryavarth_types::validity::named;
+
+use super::Refused;
+
+/// The number of a database, and the name of a key.
+type Key = (u64, Vec<u8>);
+
+#[derive(Default)]
+pub(crate) struct RecentKeys {
+    database: u64,
+    /// The keys of the batch that is being filled, with their offsets.
+    unsent: Vec<(u64, Key)>,
+    /// The keys of the batch whose replies have not been read.
+    in_flight: Vec<(u64, Key)>,
+    in_pieces: BTreeSet<Key>,
+    failed: BTreeSet<Key>,
+}
+
+impl RecentKeys {
+    /// Notes an item whose commands are added with `offset`. No other key or item may use that offset.
+    pub fn note(&mut self, offset: u64, item: &Item) {
+        match item {
+            Item::Database(number) => self.database = *number,
+            Item::Entry(entry) => self.unsent.push((offset, (self.database, entry.key.clone()))),
+            Item::More(piece) => {
+                let key = (self.database, piece.key.clone());
+                if !matches!(piece.value, Value::Object(_) | Value::Substring { .. }) {
+                    self.failed.insert(key.clone());
+                }
+                self.in_pieces.insert(key.clone());
+                self.unsent.push((offset, key));
+            }
+            Item::Library(_) | Item::Index(_) | Item::Unsupported(_) => {}
+        }
+    }
+
+    /// Takes the result of each [`Applier::flush`](super::Applier::flush), with its argument of 0 or 1.
+    /// Adds the key to each lasting error, and drops all but the first of these errors for a key.
+    pub fn explain(&mut self, mut refusals: Vec<Refused>, in_flight: usize) -> Vec<Refused> {
+        refusals.retain_mut(|refused| {
+            let mut recent = self.in_flight.iter().chain(&self.unsent);
+            match recent.find(|(offset, _)| *offset == refused.offset) {
+                Some((_, key)) if refused.is_lasting() => {
+                    refused.error = format!("{} ({})", refused.error, named(&key.1));
+                    self.failed.insert(key.clone())
+                }
+                _ => true,
+            }
+        });
+        let sent = std::mem::take(&mut self.unsent);
+        self.in_flight = if in_flight == 0 { Vec::new() } else { sent };
+        refusals
+    }
+
+    /// Returns the commands that delete the incomplete values. All replies must have been explained.
+    pub fn into_removals(self) -> Vec<Command> {
+        let incomplete = self.failed.intersection(&self.in_pieces);
+        incomplete
+            .flat_map(|(database, key)| [cmd("SELECT").number(*database), cmd("DEL").arg(key)])
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth_types::rdb::{Entry, Object};
+
+    use super::*;
+
+    #[test]
+    fn a_key_is_named_once_and_removed_if_it_has_lost_a_piece() {
+        let entry = |key: &str| {
+            let value = Value::Object(Object::String(Vec::new()));
+            Box::new(Entry { key: key.into(), value, expires_at: None })
+        };
+        let refused = |offset| Refused { offset, error: "ERR too long".to_owned() };
+        let mut keys = RecentKeys::default();
+        keys.note(1, &Item::Database(3));
+        keys.note(2, &Item::Entry(entry("whole")));
+        keys.note(3, &Item::Entry(entry("long")));
+        assert!(keys.explain(Vec::new(), 1).is_empty());
+        keys.note(4, &Item::More(entry("long")));
+        keys.note(5, &Item::More(entry("long")));
+        let explained = keys.explain([2, 4, 5].map(refused).into(), 0);
+        let errors: Vec<_> = explained.into_iter().map(|it| it.error).collect();
+        assert_eq!(errors, ["ERR too long (key \"whole\")", "ERR too long (key \"long\")"]);
+        let removals: Vec<_> = keys.into_removals().into_iter().map(|it| it.packed()).collect();
+        assert_eq!(removals, [cmd("SELECT").number(3).packed(), cmd("DEL").arg("long").packed()]);
+    }
+}

@@ -1,0 +1,332 @@
+//! Writes `dump.rdb`, beside running writes.
+//!
+//! All keys are written as they were when the save began. The file replaces the old one when it is complete
+//! and on the disk. If the volume has no room for both, the old one is removed first, as the store has the
+//! data meanwhile. If the save fails, the old one is [set aside](super::outdated).
+
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the files belong to Redis, and are no part of the store"
+)]
+
+use std::fs;
+use std::io::{self, BufWriter, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+
+use aryavarth::Fullness;
+use aryavarth_base::clock;
+use aryavarth_diagnostics::rdb_header::Lineage;
+use aryavarth_keyspace::Data;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_os::files::create_private;
+use aryavarth_settings::{Config, RdbFormat};
+use aryavarth_types::rdb::Format;
+
+use super::dump::Dump;
+use super::dump::{Survey, has_snapshot_ended};
+use super::outdated::{PreviousFile, is_placeholder, outdated_path};
+use super::own_files;
+use super::space::{self, BoundedFile};
+use crate::server::Server;
+
+/// What an RDB file has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Content {
+    Everything,
+    /// Only the libraries of functions.
+    Functions,
+}
+
+/// What a save does if the server shuts down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AtShutdown {
+    Abort,
+    Continue,
+}
+
+/// Why there is no new RDB file.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot write {}: {source}; {}", path.display(), remedy(source))]
+struct SaveError {
+    path: PathBuf,
+    source: io::Error,
+}
+
+fn remedy(error: &io::Error) -> &'static str {
+    match error.kind() {
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+            "enlarge the volume, remove any folders `segments-before-redis-*` and `redis-originals`, \
+             or set `keep-replaced-data no`, and then send SAVE"
+        }
+        _ => "correct that, and then send SAVE",
+    }
+}
+
+/// Writes a checkpoint and the RDB file, after
+/// [`Checkpoints::begin`](crate::rdb_files::state::Checkpoints::begin).
+///
+/// # Errors
+/// Why the RDB file is missing, or the checkpoint on a server that writes no such file. The log and `INFO` show that, too.
+pub(crate) fn save(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
+    server.checkpoints.clear_request();
+    let outcome = match server.data.checkpoint() {
+        // The RDB file does not depend on the checkpoint, and may fit once the old one is removed.
+        checkpoint if server.checkpoints.writes_files() => {
+            if let Err(error) = checkpoint {
+                tracing::warn!(%error, "checkpoint failed: the next start will take longer");
+            }
+            replace_file(server, at_shutdown)
+        }
+        checkpoint => checkpoint.map_err(CommandError::from),
+    };
+    match outcome {
+        Ok(()) => {
+            server.checkpoints.last_save.store(clock::wall().as_secs(), Ordering::Relaxed);
+            server.checkpoints.end(Ok(()));
+            Ok(())
+        }
+        Err(error) => {
+            // An aborted save leaves the file in place, because `SHUTDOWN NOSAVE` must not rename it.
+            let is_aborted =
+                at_shutdown == AtShutdown::Abort && server.data.shutdown().is_requested();
+            let error = if is_aborted { error } else { after_failure(server, error) };
+            tracing::warn!(%error, "save failed");
+            server.checkpoints.end(Err(error.to_string()));
+            Err(error)
+        }
+    }
+}
+
+/// Sets the RDB file aside, and arranges another attempt. Returns `error` with the fate of the file.
+fn after_failure(server: &Server, error: CommandError) -> CommandError {
+    let config = server.config.current();
+    if !config.save.is_empty() {
+        server.checkpoints.request_save();
+    }
+    let outdated = outdated_path(&config);
+    let fate = match set_aside_if_outdated(server) {
+        Ok(()) if !outdated.is_file() || is_placeholder(&outdated) => return error,
+        Ok(()) => format!("the previous file is now {}", outdated.display()),
+        Err(why) => format!("the previous file is outdated, and cannot be renamed: {why}"),
+    };
+    CommandError::new(format!("{error}; {fate}"))
+}
+
+/// Renames the RDB file if it lacks changes. The caller must have begun a save.
+pub(super) fn set_aside_if_outdated(server: &Server) -> io::Result<()> {
+    // During a load, and for a transient store, the file may be the only complete copy of the data.
+    let is_only_a_copy = !server.loading.is_active() && !server.transience.is_active();
+    let checkpoints = &server.checkpoints;
+    if is_only_a_copy && checkpoints.writes_files() && checkpoints.unsaved_changes(&server.data) > 0
+    {
+        PreviousFile::of(&server.config.current(), server.data.store_id()).set_aside()?;
+    }
+    Ok(())
+}
+
+/// The path of the RDB file.
+pub(super) fn dump_path(config: &Config) -> PathBuf {
+    config.dir.join(config.dbfilename.as_str())
+}
+
+/// Returns the path under which the RDB file is written.
+pub(super) fn unfinished_path(server: &Server, config: &Config) -> PathBuf {
+    let mut unfinished = dump_path(config).into_os_string();
+    if server.transience.is_active() {
+        // Other servers may save in the same directory.
+        unfinished.push(format!(".{}", server.instance.run_id));
+    }
+    unfinished.push(".tmp");
+    unfinished.into()
+}
+
+fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
+    let config = server.config.current();
+    let path = dump_path(&config);
+    let unfinished = unfinished_path(server, &config);
+    let proceed = || match at_shutdown {
+        AtShutdown::Abort => check_running(&server.data),
+        AtShutdown::Continue => Ok(()),
+    };
+    let replace = || {
+        let unlogged = server.checkpoints.unlogged_changes();
+        let (dump, ()) = Dump::begin(server, server.data.queue_ids(), || ())?;
+        let sequence = dump.sequence;
+        let file = NewFile::of(&config, dump, &proceed)?;
+        let keys;
+        if server.transience.is_active() {
+            keys = file.write(&unfinished, &proceed)?;
+            super::transient::install(server, &unfinished, &path)?;
+        } else {
+            let previous = PreviousFile::of(&config, server.data.store_id());
+            make_room(server, &previous, || file.length(&proceed))?;
+            keys = file.write(&unfinished, &proceed)?;
+            own_files::install(&config, &unfinished, &path)?;
+            if let Err(error) = previous.remove_outdated() {
+                tracing::warn!(%error, "outdated RDB file not removed");
+            }
+        }
+        server.checkpoints.set_saved(sequence, unlogged);
+        tracing::info!(file = %path.display(), keys, "RDB file written");
+        Ok(())
+    };
+    replace().map_err(|source: io::Error| {
+        // It may not exist.
+        let _ = fs::remove_file(&unfinished);
+        // The store ends its snapshots when it needs their space.
+        let is_full = server.data.disk_space().is_ok_and(|it| it.fullness >= Fullness::Tight);
+        let source = match is_full && has_snapshot_ended(&source) {
+            true => io::Error::new(ErrorKind::StorageFull, "the disk is full"),
+            false => source,
+        };
+        CommandError::because(SaveError { path, source })
+    })
+}
+
+/// Removes the previous file if the new one fits only without it, and fails if it does not fit at all.
+///
+/// `length` returns the exact length of the new file. It reads all data, so it is called only if the
+/// volume is nearly too small.
+fn make_room(
+    server: &Server,
+    previous: &PreviousFile<'_>,
+    length: impl FnOnce() -> io::Result<u64>,
+) -> io::Result<()> {
+    let directory = server.data.directory();
+    let estimate = space::estimated_length(&server.data.store_stats(), previous.path());
+    if space::free_space(directory) >= space::needed_for(2 * estimate) {
+        return Ok(());
+    }
+    let needed = space::needed_for(length()?);
+    let free = space::free_space(directory);
+    if needed <= free {
+        return Ok(());
+    }
+    if needed > free + previous.reclaimable_bytes() {
+        return Err(space::no_room(needed, free));
+    }
+    tracing::info!("the volume has no room for two RDB files: the previous one is removed first");
+    previous.reclaim()
+}
+
+/// Fails if the server shuts down.
+pub(crate) fn check_running(data: &Data) -> io::Result<()> {
+    match data.shutdown().is_requested() {
+        true => Err(io::Error::other("the server is shutting down")),
+        false => Ok(()),
+    }
+}
+
+/// Writes and syncs an RDB file, and calls `proceed` often meanwhile. Returns the number of keys.
+pub(crate) fn write_file(
+    config: &Config,
+    dump: Dump,
+    path: &Path,
+    proceed: impl Fn() -> io::Result<()>,
+) -> io::Result<u64> {
+    NewFile::of(config, dump, &proceed)?.write(path, &proceed)
+}
+
+/// A snapshot of the data that is about to be written as an RDB file. Its methods call the `proceed`
+/// callback regularly, which cancels the work by returning an error.
+struct NewFile {
+    dump: Dump,
+    format: Format,
+    /// Seconds since 1970.
+    created: String,
+}
+
+impl NewFile {
+    fn of(
+        config: &Config,
+        mut dump: Dump,
+        proceed: &impl Fn() -> io::Result<()>,
+    ) -> io::Result<NewFile> {
+        dump.header.lineage = own_files::lineage(config);
+        let format = format(config, &dump, proceed)?;
+        Ok(NewFile { dump, format, created: clock::wall().as_secs().to_string() })
+    }
+
+    /// Returns the length in bytes, without writing anything.
+    fn length(&self, proceed: &impl Fn() -> io::Result<()>) -> io::Result<u64> {
+        let mut sink = Guarded { to: io::sink(), proceed, length: 0 };
+        self.dump.write_rdb(&mut sink, self.format, &[("ctime", &self.created)])?;
+        Ok(sink.length)
+    }
+
+    /// Writes and syncs the file. Returns the number of keys.
+    fn write(self, path: &Path, proceed: &impl Fn() -> io::Result<()>) -> io::Result<u64> {
+        let to = BufWriter::with_capacity(1 << 20, BoundedFile::new(create_private(path)?));
+        let mut file = Guarded { to, proceed, length: 0 };
+        let written = self.dump.write_rdb(&mut file, self.format, &[("ctime", &self.created)])?;
+        file.flush()?;
+        file.to.get_ref().sync()?;
+        if written.lost_field_deadlines > 0 {
+            let fields = written.lost_field_deadlines;
+            tracing::warn!(
+                fields,
+                "the RDB file lacks deadlines of hash fields: `rdb-format redis-7`"
+            );
+        }
+        if written.lost_producers > 0 {
+            let streams = written.lost_producers;
+            tracing::warn!(streams, "the RDB file lacks idempotent producers: see `rdb-format`");
+        }
+        Ok(written.keys)
+    }
+}
+
+/// The oldest format that keeps all data, or the one that the operator has chosen.
+pub(super) fn format(
+    config: &Config,
+    dump: &Dump,
+    proceed: impl FnMut() -> io::Result<()>,
+) -> io::Result<Format> {
+    Ok(match config.rdb_format {
+        RdbFormat::Redis7 => Format::Redis7,
+        RdbFormat::Redis7_4 => Format::Redis7_4,
+        RdbFormat::Valkey9 => Format::Valkey9,
+        RdbFormat::Auto => match dump.survey(proceed)? {
+            Survey { producers: streams @ 1.., .. } => {
+                tracing::info!(
+                    streams,
+                    "streams have idempotent producers, so the RDB file needs Redis 8.6 or later: see `rdb-format`"
+                );
+                Format::Redis8_6
+            }
+            Survey { field_deadlines: 0, .. } => Format::Redis7,
+            Survey { field_deadlines: fields, .. } => {
+                let (format, reader) = match own_files::lineage(config) {
+                    Lineage::Redis => (Format::Redis7_4, "Redis 7.4"),
+                    Lineage::Valkey => (Format::Valkey9, "Valkey 9"),
+                };
+                tracing::info!(
+                    fields,
+                    "hash fields have deadlines, so the RDB file needs {reader} or later: see `rdb-format`"
+                );
+                format
+            }
+        },
+    })
+}
+
+/// A writer that counts its bytes, and fails as soon as `proceed` does.
+struct Guarded<W, P> {
+    to: W,
+    proceed: P,
+    length: u64,
+}
+
+impl<W: Write, P: Fn() -> io::Result<()>> Write for Guarded<W, P> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        (self.proceed)()?;
+        let written = self.to.write(bytes)?;
+        self.length += written as u64;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.to.flush()
+    }
+}

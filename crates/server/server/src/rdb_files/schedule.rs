@@ -1,0 +1,291 @@
+//! When the RDB file is written without `SAVE`: at the points of the option `save`, after `FLUSHALL`, and
+//! at shutdown.
+//!
+//! A save that is due is never skipped. It reads the keys one after the other, so the size of the memory
+//! does not matter, and if the volume is too small, it fails like any other save.
+
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the files belong to Redis, and are no part of the store"
+)]
+
+use std::fs;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use aryavarth::Sequence;
+use aryavarth_base::clock;
+use aryavarth_diagnostics::rdb_header::Header;
+use aryavarth_keyspace::Data;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_settings::{Config, SavePoints, Sources, Switch};
+use aryavarth_topology::Mode;
+
+use super::append_only::AppendOnly;
+use super::dump::Dump;
+use super::outdated::outdated_path;
+use super::save::{
+    AtShutdown, dump_path, save, set_aside_if_outdated, unfinished_path, write_file,
+};
+use super::{instances, own_files};
+use crate::rdb_files::state::{Checkpoints, FinalSave};
+use crate::server::Server;
+
+/// Interval at which the points are checked.
+const TICK: Duration = Duration::from_millis(250);
+/// After a failed save, the next attempt waits this many times as long as the failed one took, so that
+/// a lasting failure does not keep the disk busy.
+const RETRY_FACTOR: u32 = 10;
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Files that were removed or written again so long before a crash are no request to go back to them.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A single server that was started as a Redis has its defaults for `save` and `appendonly`. Any server
+/// that has an RDB file, or has set one aside, has that for `save`.
+pub(crate) fn inherit_defaults(config: &mut Config, sources: &Sources) {
+    let path = dump_path(config);
+    let is_redis = sources.redis.is_some() && config.cluster == Switch::No;
+    if is_redis && config.given_appendonly().is_none() {
+        config.appendonly = Switch::No;
+    }
+    if !path.is_file() && config.given_save().is_some() {
+        return;
+    }
+    if !path.is_file() && !is_redis && !outdated_path(config).is_file() {
+        return;
+    }
+    match config.given_save() {
+        None => config.save = SavePoints::default_of_redis(),
+        Some(points) if points.is_empty() => tracing::warn!(
+            file = %path.display(),
+            "the RDB file lacks later writes until the next SAVE, as `save` is empty"
+        ),
+        Some(_) => {}
+    }
+}
+
+/// From now on, the server writes RDB files. Must be called before clients are served.
+pub(crate) fn prepare(server: &Server) {
+    let config = server.config.current();
+    let path = dump_path(&config);
+    let is_own = own_files::is_own(&config, &path);
+    let saved = match Header::of(&path).sequence.filter(|_| is_own) {
+        Some(sequence) => sequence,
+        None if path.exists() || !config.save.is_empty() => Sequence(0),
+        None => server.data.last_version(),
+    };
+    server.checkpoints.set_saved(saved, 0);
+    // Otherwise a server that restarts often would never reach a point.
+    let written = path.metadata().and_then(|file| file.modified()).ok();
+    let written = written.filter(|_| is_own);
+    if let Some(since) = written.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok()) {
+        server.checkpoints.last_save.fetch_min(since.as_secs(), Ordering::Relaxed);
+    }
+    if !server.transience.is_active() {
+        // A save that was killed leaves its file, which may take much of the volume.
+        let _ = fs::remove_file(unfinished_path(server, &config));
+    }
+    let outdated = outdated_path(&config);
+    if !config.save.is_empty() && !path.exists() && outdated.is_file() {
+        let why =
+            format!("{} is missing, as a save before this start did not succeed", path.display());
+        server.checkpoints.inherit_failure(why);
+        server.checkpoints.request_save();
+    }
+    server.checkpoints.writes_rdb_file.store(true, Ordering::Relaxed);
+}
+
+/// Starts the thread that saves at the points.
+///
+/// # Errors
+/// If there are too many threads.
+pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
+    let server = Arc::clone(server);
+    std::thread::Builder::new().name("aryavarth-save".to_owned()).spawn(move || {
+        let mut refreshed = clock::monotonic();
+        let mut names = instances::names(&server.config.current());
+        let mut retry_at = Duration::ZERO;
+        while !server.data.shutdown().is_requested_within(TICK) {
+            let now = instances::names(&server.config.current());
+            let has_new_names = std::mem::replace(&mut names, now) != names;
+            if has_new_names || clock::monotonic() >= refreshed + REFRESH_INTERVAL {
+                refreshed = clock::monotonic();
+                refresh_list(&server);
+            }
+            let began = clock::monotonic();
+            let may_begin = began >= retry_at || server.checkpoints.last_succeeded();
+            if may_begin
+                && is_due(&server)
+                && server.checkpoints.begin().is_ok()
+                && save(&server, AtShutdown::Abort).is_err()
+            {
+                let ended = clock::monotonic();
+                let delay = ended.saturating_sub(began) * RETRY_FACTOR;
+                retry_at = ended + delay.max(MIN_RETRY_DELAY);
+            }
+        }
+    })
+}
+
+/// Notes what has happened to the files and their names while the server runs.
+pub(crate) fn refresh_list(server: &Server) {
+    if server.loading.is_active() || server.transience.is_active() {
+        return;
+    }
+    let config = server.config.current();
+    let refreshed = own_files::update_list(&config, |known| {
+        known.continue_with(instances::names(&config));
+        known.note_if_sent(&dump_path(&config))?;
+        known.expire_transfer_before(clock::wall().saturating_sub(REFRESH_INTERVAL).as_secs());
+        known.refresh();
+        Ok(())
+    });
+    if let Err(error) = refreshed {
+        tracing::warn!(%error, "files of Redis not noted");
+    }
+}
+
+/// About how many changes the RDB file lacks. Zero if the server writes none.
+pub(crate) fn unsaved_changes(data: &Data, checkpoints: &Checkpoints) -> u64 {
+    match checkpoints.writes_files() {
+        true => checkpoints.unsaved_changes(data),
+        false => 0,
+    }
+}
+
+/// Whether `FLUSHALL` and a shutdown write the RDB file. Without `save`, they do so from the first
+/// `SAVE` on: otherwise a copy that is put back would equal the outdated file, and not be noticed.
+fn keeps_file_fresh(server: &Server, config: &Config) -> bool {
+    let has_saved =
+        || !server.checkpoints.last_succeeded() || own_files::is_own(config, &dump_path(config));
+    !config.save.is_empty() || config.given_save().is_none() && has_saved()
+}
+
+fn is_due(server: &Server) -> bool {
+    let seconds = clock::wall()
+        .as_secs()
+        .saturating_sub(server.checkpoints.last_save.load(Ordering::Relaxed));
+    let config = server.config.current();
+    if server.checkpoints.is_save_requested() && !keeps_file_fresh(server, &config) {
+        server.checkpoints.clear_request();
+    }
+    let reached = server.checkpoints.is_save_requested()
+        || config.save.is_reached(seconds, unsaved_changes(&server.data, &server.checkpoints));
+    reached && !server.loading.is_active() && !server.is_starting()
+}
+
+/// As in Redis, the keys that `FLUSHALL` has removed do not stay in the RDB file.
+pub(crate) fn after_flush(server: &Server) {
+    let config = server.config.current();
+    if server.checkpoints.writes_files()
+        && keeps_file_fresh(server, &config)
+        && (config.given_save().is_some() || dump_path(&config).exists())
+        && !server.loading.is_active()
+    {
+        server.checkpoints.begin_next();
+        // The keys are removed either way. The log and `INFO` show a failure.
+        let _ = save(server, AtShutdown::Abort);
+    }
+}
+
+/// Whether this process has saved the RDB file, and nothing has changed since.
+fn is_file_current(server: &Server, config: &Config) -> bool {
+    let dump = dump_path(config);
+    server.checkpoints.count() > 0
+        && unsaved_changes(&server.data, &server.checkpoints) == 0
+        && own_files::is_own(config, &dump)
+        && Header::of(&dump).sequence == Some(server.checkpoints.saved())
+}
+
+/// Writes the files with which a Redis continues. No client writes any more.
+///
+/// # Errors
+/// Why they are outdated. The store has all data.
+pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
+    if !server.checkpoints.writes_files() || server.loading.is_active() {
+        return Ok(());
+    }
+    if server.transience.is_active() {
+        let is_wanted = server.checkpoints.final_save() == FinalSave::Always
+            && unsaved_changes(&server.data, &server.checkpoints) > 0;
+        if !is_wanted {
+            return Ok(());
+        }
+        server.checkpoints.begin_next();
+        return save(server, AtShutdown::Continue);
+    }
+    let (config, final_save) = (server.config.current(), server.checkpoints.final_save());
+    let (dump, keeps_append_only) = (dump_path(&config), own_files::keeps_append_only(&config));
+    let noted = own_files::update_list(&config, |known| {
+        known.continue_with(instances::names(&config));
+        known.note_if_sent(&dump)?;
+        known.forget_transfer();
+        Ok(())
+    });
+    if let Err(error) = noted {
+        tracing::warn!(%error, "files of Redis not noted");
+    }
+    let is_wanted = match final_save {
+        FinalSave::Always => true,
+        FinalSave::Never => false,
+        FinalSave::IfConfigured => {
+            keeps_file_fresh(server, &config) || keeps_append_only && config.given_save().is_none()
+        }
+    };
+    let mut is_current = is_file_current(server, &config);
+    let mut outcome = Ok(());
+    if is_wanted && !is_current {
+        server.checkpoints.begin_next();
+        // This comes first, because a service manager may kill the process during a long save.
+        if let Err(error) = set_aside_if_outdated(server) {
+            tracing::warn!(%error, "outdated RDB file not renamed");
+        }
+        outcome = save(server, AtShutdown::Continue);
+        is_current = outcome.is_ok();
+    }
+    // In Redis, `NOSAVE` concerns only the RDB file.
+    let is_on = config.given_appendonly() == Some(Switch::Yes);
+    let mut saved = is_current.then_some(dump);
+    if keeps_append_only && (is_on || final_save != FinalSave::Never) {
+        let renewed = renew_append_only(server, &config, saved);
+        // If both have failed, the error of the RDB file has the better advice.
+        outcome.clone()?;
+        let failed = |error| CommandError::because(format!("append-only files: {error}"));
+        saved = Some(renewed.map_err(failed)?);
+    } else if keeps_append_only {
+        return outcome;
+    }
+    outcome?;
+    match saved {
+        // Otherwise the other nodes may have continued.
+        Some(file) if config.mode() != Mode::Replicated => {
+            own_files::hand_over(&config, &file).map_err(CommandError::because)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Replaces the append-only files by a base with all data: a copy of `current`, if there is such a file.
+/// Returns the base.
+fn renew_append_only(
+    server: &Server,
+    config: &Config,
+    current: Option<PathBuf>,
+) -> io::Result<PathBuf> {
+    let (renewal, _) = AppendOnly::of(config).renew()?;
+    match current {
+        // With a hard link, `cp` of a backup onto the RDB file would change the base, too.
+        // So a link serves only if the volume has no room for a copy.
+        Some(file) => own_files::copy(&file, renewal.base())
+            .or_else(|error| fs::hard_link(&file, renewal.base()).or(Err(error)))?,
+        None => {
+            let (dump, ()) = Dump::begin(server, server.data.queue_ids(), || ())?;
+            write_file(config, dump, renewal.base(), || Ok(()))?;
+        }
+    }
+    Ok(renewal.finish()?.0)
+}

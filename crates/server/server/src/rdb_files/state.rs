@@ -1,0 +1,189 @@
+//! Checkpoints by `SAVE` and `BGSAVE`: one at a time, with statistics.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use aryavarth::Sequence;
+use aryavarth_base::clock;
+use aryavarth_keyspace::{Data, bookkeeping};
+use parking_lot::{Condvar, Mutex};
+
+/// Another checkpoint is being written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Busy;
+
+/// Whether the RDB file is written at shutdown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum FinalSave {
+    #[default]
+    IfConfigured,
+    Always,
+    Never,
+}
+
+#[derive(Debug, Default)]
+pub struct Checkpoints {
+    /// Whether `SAVE` writes an RDB file: not in a sharded cluster, and not on a simulated disk.
+    pub writes_rdb_file: AtomicBool,
+    /// Seconds since 1970 of the last `SAVE` or `BGSAVE`, or of the start.
+    pub last_save: AtomicU64,
+    final_save: Mutex<FinalSave>,
+    /// The last write of the store that the RDB file has.
+    saved: AtomicU64,
+    /// Number of changes since then that may have no record in the log, such as `SWAPDB`.
+    unlogged: AtomicU64,
+    under_way: Mutex<bool>,
+    ended: Condvar,
+    /// Why the last save failed, if it did.
+    failure: Mutex<Option<String>>,
+    /// Whether a save is due regardless of the save points.
+    is_requested: AtomicBool,
+    saves: AtomicU64,
+    /// Start of the current checkpoint or of the last one, in milliseconds of the monotonic clock.
+    began: AtomicU64,
+    /// Duration of the last one in milliseconds.
+    took: AtomicU64,
+}
+
+pub struct Pause<'a>(&'a Checkpoints);
+
+impl Drop for Pause<'_> {
+    fn drop(&mut self) {
+        self.0.admit_next();
+    }
+}
+
+impl Checkpoints {
+    pub fn new() -> Checkpoints {
+        Checkpoints { last_save: AtomicU64::new(clock::wall().as_secs()), ..Checkpoints::default() }
+    }
+
+    pub fn writes_files(&self) -> bool {
+        self.writes_rdb_file.load(Ordering::Relaxed)
+    }
+
+    /// Begins a checkpoint. The caller must call [`end`](Checkpoints::end).
+    pub fn begin(&self) -> Result<(), Busy> {
+        if std::mem::replace(&mut *self.under_way.lock(), true) {
+            return Err(Busy);
+        }
+        self.note_start();
+        Ok(())
+    }
+
+    /// The same, after the one that is under way.
+    pub fn begin_next(&self) {
+        let mut under_way = self.under_way.lock();
+        self.ended.wait_while(&mut under_way, |under_way| *under_way);
+        *under_way = true;
+        self.note_start();
+    }
+
+    /// Waits for the checkpoint that is under way. No other begins until the result is dropped.
+    pub fn pause(&self) -> Pause<'_> {
+        self.begin_next();
+        Pause(self)
+    }
+
+    fn note_start(&self) {
+        self.began.store(clock::monotonic().as_millis() as u64, Ordering::Relaxed);
+    }
+
+    /// Ends a checkpoint. An error is the reason that `INFO` and the console show for the failure.
+    pub fn end(&self, outcome: Result<(), String>) {
+        let now = clock::monotonic().as_millis() as u64;
+        self.took.store(now.saturating_sub(self.began.load(Ordering::Relaxed)), Ordering::Relaxed);
+        if outcome.is_ok() {
+            self.saves.fetch_add(1, Ordering::Relaxed);
+        }
+        *self.failure.lock() = outcome.err().map(|why| why.replace(char::is_control, " "));
+        self.admit_next();
+    }
+
+    fn admit_next(&self) {
+        *self.under_way.lock() = false;
+        self.ended.notify_one();
+    }
+
+    /// Makes a save due now, if the server keeps its RDB file current.
+    pub fn request_save(&self) {
+        self.is_requested.store(true, Ordering::Relaxed);
+    }
+
+    pub fn is_save_requested(&self) -> bool {
+        self.is_requested.load(Ordering::Relaxed)
+    }
+
+    pub fn clear_request(&self) {
+        self.is_requested.store(false, Ordering::Relaxed);
+    }
+
+    pub fn final_save(&self) -> FinalSave {
+        *self.final_save.lock()
+    }
+
+    pub fn set_final_save(&self, choice: FinalSave) {
+        *self.final_save.lock() = choice;
+    }
+
+    pub fn note_unlogged_change(&self) {
+        self.unlogged.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn unlogged_changes(&self) -> u64 {
+        self.unlogged.load(Ordering::Relaxed)
+    }
+
+    /// The last write that the RDB file has.
+    pub fn saved(&self) -> Sequence {
+        Sequence(self.saved.load(Ordering::Relaxed))
+    }
+
+    /// The RDB file has the writes up to `sequence`, and this many of the unlogged changes.
+    pub fn set_saved(&self, sequence: Sequence, unlogged: u64) {
+        self.saved.store(sequence.0, Ordering::Relaxed);
+        self.unlogged.fetch_sub(unlogged, Ordering::Relaxed);
+    }
+
+    /// Number of changes that the RDB file lacks. That of another store may have a higher sequence.
+    pub fn unsaved_changes(&self, data: &Data) -> u64 {
+        let (saved, last) = (self.saved.load(Ordering::Relaxed), data.last_version());
+        let unchanged = bookkeeping::unchanged(data);
+        let saved = if unchanged.contains(&saved) { unchanged.end.min(last.0) } else { saved };
+        last.0.abs_diff(saved).saturating_add(self.unlogged_changes())
+    }
+
+    /// Returns for how many seconds the current checkpoint has been running, if there is one.
+    pub fn current_seconds(&self) -> Option<u64> {
+        let began = self.is_under_way().then(|| self.began.load(Ordering::Relaxed))?;
+        Some((clock::monotonic().as_millis() as u64).saturating_sub(began) / 1000)
+    }
+
+    pub fn is_under_way(&self) -> bool {
+        *self.under_way.lock()
+    }
+
+    /// Whether the last one succeeded. True if there was none.
+    pub fn last_succeeded(&self) -> bool {
+        self.failure.lock().is_none()
+    }
+
+    /// Returns why the last save failed, on one line.
+    pub fn failure(&self) -> Option<String> {
+        self.failure.lock().clone()
+    }
+
+    /// Reports that the last save of an earlier process did not succeed.
+    pub fn inherit_failure(&self, why: String) {
+        *self.failure.lock() = Some(why);
+    }
+
+    /// Number of successful ones.
+    pub fn count(&self) -> u64 {
+        self.saves.load(Ordering::Relaxed)
+    }
+
+    /// Duration of the last one in seconds; `None` if there was none.
+    pub fn last_seconds(&self) -> Option<u64> {
+        (self.count() > 0).then(|| self.took.load(Ordering::Relaxed) / 1000)
+    }
+}

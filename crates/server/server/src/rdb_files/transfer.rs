@@ -1,0 +1,162 @@
+//! Sends an RDB file to a client, as `redis-cli --rdb` asks for it.
+//!
+//! ```text
+//!  a thread: keys ─▶ RDB ─▶ pieces ─▶ channel ─▶ the client's worker: output, as the client reads it
+//! ```
+//!
+//! The channel has room for a few pieces. So a slow client delays only the thread, and nothing is written to disk.
+
+use std::io::{self, ErrorKind, Write};
+use std::sync::Arc;
+use std::sync::mpsc::{SyncSender, sync_channel};
+
+use aryavarth_base::clock;
+use aryavarth_connections::clients::Client;
+use aryavarth_connections::net::{Message, Transfer};
+use aryavarth_diagnostics::known_files::KnownFiles;
+use aryavarth_diagnostics::rdb_header::Header;
+
+use super::dump::Dump;
+use super::own_files;
+use super::save::{Content, dump_path, format};
+use crate::server::Server;
+
+/// Length of a piece in bytes.
+const PIECE: usize = 64 << 10;
+/// Number of pieces that the thread prepares ahead.
+const AHEAD: usize = 4;
+/// Seconds within which a client writes the last piece to its file.
+const WRITE_DELAY: u64 = 5;
+/// Maximum number of transfers at the same time.
+const MAX_TRANSFERS: usize = 8;
+
+/// Begins to send an RDB file between two texts. If that fails later, the second is missing.
+///
+/// # Errors
+/// If there are too many transfers or threads.
+pub(crate) fn send(
+    server: &Arc<Server>,
+    client: &Arc<Client>,
+    content: Content,
+    [before, after]: [String; 2],
+) -> io::Result<Transfer> {
+    // Each transfer has a clone.
+    let guard = Arc::clone(&server.primary.transfers);
+    if Arc::strong_count(&guard) > MAX_TRANSFERS + 1 {
+        return Err(io::Error::other("too many clients receive an RDB file: try again later"));
+    }
+    start_transfer(server, client, move |server, client, mut to| {
+        let _guard = guard;
+        let id = client.id().0;
+        to.next = before.into_bytes();
+        let sent = write_rdb(server, &mut to, content).and_then(|keys| {
+            to.write_all(after.as_bytes())?;
+            to.flush().map(|()| keys)
+        });
+        match sent {
+            Ok(keys) => tracing::info!(client = id, keys, "RDB file sent"),
+            Err(error) => tracing::warn!(client = id, %error, "RDB file not sent"),
+        }
+    })
+}
+
+/// Returns the number of keys.
+fn write_rdb(server: &Server, to: &mut Pieces<'_>, content: Content) -> io::Result<u64> {
+    let (mut dump, ()) = Dump::begin(server, server.data.queue_ids(), || ())?;
+    if content == Content::Functions {
+        dump.databases.clear();
+    }
+    let format = format(&server.config.current(), &dump, || Ok(()))?;
+    let now = clock::wall().as_secs().to_string();
+    note_transfer(server, dump.header, u64::MAX);
+    let written = dump.write_rdb(to, format, &[("ctime", &now)]);
+    note_transfer(server, dump.header, clock::wall().as_secs() + WRITE_DELAY);
+    Ok(written?.keys)
+}
+
+/// The client may write the file into `dir`. A start must not take it for a backup that was put back.
+fn note_transfer(server: &Server, header: Header, until: u64) {
+    let config = server.config.current();
+    let note = |known: &mut KnownFiles| {
+        known.note_if_sent(&dump_path(&config))?;
+        known.note_transfer(header, until);
+        Ok(())
+    };
+    if server.checkpoints.writes_files()
+        && !server.transience.is_active()
+        && let Err(error) = own_files::update_list(&config, note)
+    {
+        tracing::warn!(%error, "transfer not noted: a start would load its file from `dir`");
+    }
+}
+
+/// Runs `write` on a new thread. The client receives what it writes.
+///
+/// # Errors
+/// If there are too many threads.
+pub(crate) fn start_transfer(
+    server: &Arc<Server>,
+    client: &Arc<Client>,
+    write: impl FnOnce(&Arc<Server>, &Client, Pieces<'_>) + Send + 'static,
+) -> io::Result<Transfer> {
+    let (pieces, receiver) = sync_channel(AHEAD);
+    let (server, client) = (Arc::clone(server), Arc::clone(client));
+    std::thread::Builder::new().name("aryavarth-send".to_owned()).spawn(move || {
+        let to =
+            Pieces { server: &server, client: &client, pieces: Some(pieces), next: Vec::new() };
+        write(&server, &client, to);
+    })?;
+    Ok(Transfer::new(receiver))
+}
+
+/// Passes bytes to the worker of a client.
+pub(crate) struct Pieces<'s> {
+    server: &'s Server,
+    client: &'s Client,
+    /// `None` when it is dropped.
+    pieces: Option<SyncSender<Vec<u8>>>,
+    next: Vec<u8>,
+}
+
+impl Pieces<'_> {
+    /// Passes a piece on as it is. All that was written before must be flushed.
+    ///
+    /// # Errors
+    /// If the client has left.
+    pub fn send(&self, piece: Vec<u8>) -> io::Result<()> {
+        let sent = self.pieces.as_ref().is_some_and(|pieces| pieces.send(piece).is_ok());
+        if !sent {
+            return Err(io::Error::new(ErrorKind::BrokenPipe, "the client has left"));
+        }
+        self.wake_worker();
+        Ok(())
+    }
+
+    fn wake_worker(&self) {
+        self.server.workers.all()[self.client.worker()].send(Message::Refill(self.client.id()));
+    }
+}
+
+impl Write for Pieces<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let taken = bytes.len().min(PIECE - self.next.len());
+        self.next.extend_from_slice(&bytes[..taken]);
+        if self.next.len() == PIECE {
+            self.flush()?;
+        }
+        Ok(taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let piece = std::mem::replace(&mut self.next, Vec::with_capacity(PIECE));
+        if piece.is_empty() { Ok(()) } else { self.send(piece) }
+    }
+}
+
+impl Drop for Pieces<'_> {
+    fn drop(&mut self) {
+        // Before the worker looks.
+        self.pieces = None;
+        self.wake_worker();
+    }
+}

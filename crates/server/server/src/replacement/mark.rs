@@ -1,0 +1,219 @@
+//! The durable state of a replacement: in the topology of a cluster, or at a reserved key of a single server.
+//!
+//! A single server stores only a committed mark. So it can abandon a replacement on a full disk.
+
+use std::sync::Arc;
+
+use aryavarth::WriteBatch;
+use aryavarth_connections::clients::UnblockReply;
+use aryavarth_connections::session::staging::Staging;
+use aryavarth_keyspace::Data;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_keyspace::handles::access::KeyView;
+use aryavarth_node::Clustered;
+use aryavarth_topology::reserved::{REPLACEMENT, REPLACEMENT_SETTING};
+use aryavarth_topology::{Database, NodeId};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+
+use super::ENDED;
+use crate::loading::{Access, Loading, MarkParts};
+use crate::server::Server;
+use crate::topology_settings;
+
+pub(super) use aryavarth_topology::replacement::Phase;
+
+const CORRUPT: CommandError = CommandError::text("ERR its mark is corrupt");
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Mark {
+    pub id: u64,
+    pub phase: Phase,
+    /// The node that loads the new data; 0 on a single server.
+    pub owner: NodeId,
+    /// From the commit on: the stored form of the new catalog, in Base64. It may be long and the mark is
+    /// checked often, so copies share it.
+    catalog: Arc<String>,
+}
+
+impl Mark {
+    pub fn own(cluster: Option<&Clustered>, staging: &Staging, phase: Phase) -> Mark {
+        Mark { id: staging.id(), phase, owner: this_node(cluster), catalog: Arc::default() }
+    }
+
+    /// The mark as far as this node knows it. `None` unless a replacement is running.
+    pub fn current(cluster: Option<&Clustered>, loading: &Loading) -> Option<Mark> {
+        match cluster {
+            Some(cluster) => Mark::parse(&topology_settings::get(cluster, REPLACEMENT_SETTING)?),
+            None => Mark::of_parts(loading.stored_mark.lock().clone()?),
+        }
+    }
+
+    pub fn in_phase(&self, phase: Phase) -> Mark {
+        Mark { phase, ..self.clone() }
+    }
+
+    pub fn with_catalog(self, stored: &[u8]) -> Mark {
+        Mark { catalog: Arc::new(BASE64.encode(stored)), ..self }
+    }
+
+    /// The stored form of the new catalog.
+    pub fn catalog(&self) -> Result<Vec<u8>, CommandError> {
+        BASE64.decode(self.catalog.as_bytes()).map_err(|_| CORRUPT)
+    }
+
+    /// Names this phase of this replacement.
+    pub fn name(&self) -> String {
+        format!("{} {}", self.phase.word(), self.id)
+    }
+
+    pub fn text(&self) -> String {
+        let (header, catalog) = self.to_parts();
+        format!("{header} {catalog}")
+    }
+
+    fn to_parts(&self) -> MarkParts {
+        (format!("{} {}", self.name(), self.owner.0), Arc::clone(&self.catalog))
+    }
+
+    fn parse(text: &str) -> Option<Mark> {
+        let (header, catalog) = text.rsplit_once(' ')?;
+        Mark::of_parts((header.to_owned(), Arc::new(catalog.to_owned())))
+    }
+
+    fn of_parts((header, catalog): MarkParts) -> Option<Mark> {
+        let mut words = header.split(' ').skip(1);
+        Some(Mark {
+            phase: Phase::of_mark(header.as_bytes())?,
+            id: words.next()?.parse().ok()?,
+            owner: NodeId(words.next()?.parse().ok()?),
+            catalog,
+        })
+    }
+}
+
+pub(super) fn this_node(cluster: Option<&Clustered>) -> NodeId {
+    cluster.and_then(|it| it.views.newest().myself).unwrap_or(NodeId(0))
+}
+
+/// Reads the mark of a single server that starts. Data that was not committed will be discarded.
+///
+/// # Errors
+/// If the mark is corrupt.
+pub(super) fn read_stored(data: &Data, loading: &Loading) -> CommandResult {
+    let stored = data.databases().staged(Database::FIRST).map(|it| it.get(REPLACEMENT));
+    let mark = match stored.transpose()?.flatten() {
+        Some(stored) => {
+            let mark = str::from_utf8(&stored).ok().and_then(Mark::parse);
+            mark.filter(|mark| mark.catalog().is_ok()).ok_or(CORRUPT)?
+        }
+        None if data.databases().all_staged().is_empty() => return Ok(()),
+        None => Mark { id: 0, phase: Phase::Discarding, owner: NodeId(0), catalog: Arc::default() },
+    };
+    *loading.stored_mark.lock() = Some(mark.to_parts());
+    Ok(())
+}
+
+/// Restricts clients as the current mark demands, and returns that mark.
+pub(super) fn observe(server: &Server) -> Option<Mark> {
+    let mut mark = None;
+    let has_begun_loading = server.loading.restrict(|| {
+        mark = Mark::current(server.cluster.as_deref(), &server.loading);
+        match mark.as_ref().map(|mark| mark.phase) {
+            None | Some(Phase::Discarding) => Access::Full,
+            Some(Phase::Preparing | Phase::Staging) => Access::ReadOnly,
+            Some(Phase::Removing) => Access::ReadNew(KeyView::Staged),
+            Some(Phase::Moving) => Access::ReadNew(KeyView::StagedOrMoved),
+        }
+    });
+    if has_begun_loading {
+        // Clients must not combine the old values in their caches with the new ones.
+        server.notifier.flush(|| ());
+        // The moved keys would wake clients in `BLPOP` before the data is complete.
+        for client in server.clients.all() {
+            server.workers.unblock(&client, UnblockReply::StateChanged);
+        }
+    }
+    mark
+}
+
+/// Replaces the mark durably.
+///
+/// # Errors
+/// If it is no longer `old`, or cannot be written.
+pub(super) fn replace(
+    server: &Arc<Server>,
+    old: Option<&Mark>,
+    new: Option<&Mark>,
+) -> CommandResult {
+    match &server.cluster {
+        Some(cluster) => {
+            let (old, new) = (old.map(Mark::text), new.map(Mark::text));
+            topology_settings::replace(cluster, REPLACEMENT_SETTING, old, new)?;
+        }
+        None => replace_stored(&server.data, &server.loading, old, new)?,
+    }
+    observe(server);
+    Ok(())
+}
+
+fn replace_stored(
+    data: &Data,
+    loading: &Loading,
+    old: Option<&Mark>,
+    new: Option<&Mark>,
+) -> CommandResult {
+    // The lock of the keys orders the writers of the mark.
+    data.exclusively(|| {
+        if Mark::current(None, loading).as_ref() != old {
+            return Err(ENDED);
+        }
+        let mut batch = WriteBatch::new();
+        batch.in_keyspace(Database::FIRST.staged().keyspace_number());
+        match new.filter(|mark| mark.phase.is_committed()) {
+            Some(mark) => batch.set(REPLACEMENT, mark.text()),
+            None => batch.remove(REPLACEMENT),
+        };
+        data.commit_locked(batch, Vec::new())?;
+        *loading.stored_mark.lock() = new.map(Mark::to_parts);
+        Ok(())
+    })?;
+    Ok(data.sync()?)
+}
+
+/// Checks that the mark is still this one. In a cluster, asks the leader of the meta group: this node may know an
+/// outdated topology.
+///
+/// # Errors
+/// If the mark has changed, or the cluster has no majority.
+pub(super) fn confirm(
+    cluster: Option<&Clustered>,
+    loading: &Loading,
+    mark: &Mark,
+) -> CommandResult {
+    match cluster {
+        Some(cluster) => topology_settings::confirm(cluster, REPLACEMENT_SETTING, mark.text()),
+        None if Mark::current(cluster, loading).as_ref() == Some(mark) => Ok(()),
+        None => Err(ENDED),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mark_is_read_as_it_was_written() {
+        for (phase, catalog) in Phase::ALL.into_iter().zip([vec![], vec![0_u8, 1]].iter().cycle()) {
+            let mark = Mark { id: u64::MAX, phase, owner: NodeId(3), catalog: Arc::default() };
+            let mark = mark.with_catalog(catalog);
+            assert_eq!(&mark.catalog().unwrap(), catalog);
+            assert!(Arc::ptr_eq(&Mark::of_parts(mark.to_parts()).unwrap().catalog, &mark.catalog));
+            assert_eq!(Mark::parse(&mark.text()), Some(mark));
+        }
+        for text in ["", "moving 1 2", "moving x 2 ", "other 1 2 "] {
+            assert_eq!(Mark::parse(text), None, "{text:?}");
+        }
+        assert!(Mark::parse("moving 1 2 !").unwrap().catalog().is_err());
+    }
+}

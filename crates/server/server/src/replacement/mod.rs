@@ -1,0 +1,213 @@
+//! Replaces all data of a running server or cluster, for `REPLICAOF` and for a restore.
+//!
+//! ```text
+//!  phase of the mark   Preparing ─▶ Staging ───── commit ─────▶ Removing ─▶ Moving ─▶ no mark
+//!  the staged keys     discarded    loaded                                  moved to the databases
+//!  the old keys        kept         kept                        removed
+//!  clients read        old keys     old keys                    staged      staged or moved keys
+//!                          └───────────┴─ any failure ─▶ Discarding ─▶ no mark
+//! ```
+//!
+//! Each database has a staged twin that no client can select. The new data is loaded there by ordinary commands, so it is
+//! replicated and sharded like all data. Clients cannot write until the mark is gone, but they can read throughout: the
+//! commit switches their lookups from the old keys to the new ones, wherever these are at the time. `dispatch/replacing.rs`
+//! has the requests that must wait instead.
+//!
+//! # Invariants
+//! - The commit is one durable write of the `mark`. A failure before it leaves the old data.
+//! - After the commit, the `supervisor` completes the replacement without its source, also after a restart or a failover.
+//! - A `step` changes keys only in its own phase, and can be repeated. It begins when no request uses the view of an earlier phase.
+
+mod loader;
+mod mark;
+pub(crate) mod step;
+pub(crate) mod supervisor;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_connections::session::staging::Staging;
+use aryavarth_keyspace::Data;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_node::Clustered;
+use aryavarth_settings::{LiveConfig, Switch};
+use aryavarth_topology::Database;
+use aryavarth_types::catalog::IfExists;
+
+pub(crate) use self::loader::Loader;
+use self::mark::{Mark, Phase};
+use crate::catalog::{Catalog, check_cluster_size};
+use crate::loading::Loading;
+use crate::scripting::functions::Origin;
+use crate::server::Server;
+
+/// Interval between checks of the mark.
+const TICK: Duration = Duration::from_millis(5);
+/// Time for the other nodes of a cluster to see a new phase and finish their writes.
+pub(crate) const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
+
+const BUSY: CommandError =
+    CommandError::text("TRYAGAIN Another replacement of the data is running; nothing was done");
+const ENDED: CommandError =
+    CommandError::text("ERR The replacement of the data has ended; the old data stays");
+
+/// Creates the state of a new replacement, with a random id.
+pub(crate) fn new_staging() -> Arc<Staging> {
+    Arc::new(Staging::new(aryavarth_keyspace::random::random()))
+}
+
+/// Whether the data is being replaced, by any node.
+pub(crate) fn is_running(cluster: Option<&Clustered>, loading: &Loading) -> bool {
+    Mark::current(cluster, loading).is_some_and(|mark| mark.phase != Phase::Discarding)
+}
+
+/// Makes clients read-only, and empties the staged databases. Waits for an earlier replacement while
+/// `keeps_waiting` returns true.
+///
+/// # Errors
+/// If the earlier replacement goes on, or the cluster has no majority.
+pub(crate) fn begin(
+    server: &Arc<Server>,
+    staging: &Arc<Staging>,
+    mut keeps_waiting: impl FnMut() -> bool,
+) -> CommandResult {
+    while Mark::current(server.cluster.as_deref(), &server.loading).is_some()
+        || !server.loading.claim(staging)
+    {
+        if !keeps_waiting() || server.data.shutdown().is_requested_within(TICK) {
+            staging.end();
+            return Err(BUSY);
+        }
+    }
+    prepare(server, staging).inspect_err(|_| staging.end())
+}
+
+fn prepare(server: &Arc<Server>, staging: &Staging) -> CommandResult {
+    server.data.open_staged(Database::FIRST)?;
+    let preparing = Mark::own(server.cluster.as_deref(), staging, Phase::Preparing);
+    mark::replace(server, None, Some(&preparing))?;
+    // Jobs that began before may still write.
+    server.jobs.writers().await_end();
+    await_propagation(&server.data);
+    step::run_everywhere(server, &preparing)?;
+    mark::replace(
+        server,
+        Some(&preparing),
+        Some(&Mark::own(server.cluster.as_deref(), staging, Phase::Staging)),
+    )
+}
+
+/// Replaces the old data by the staged data. Returns when the databases hold all of it. Calls `heartbeat`
+/// meanwhile.
+///
+/// # Errors
+/// If the commit fails. After `UNKNOWN`, it may have succeeded.
+pub(crate) fn commit(
+    server: &Arc<Server>,
+    staging: &Staging,
+    mut heartbeat: impl FnMut(),
+) -> CommandResult {
+    let marked = mark_committed(server, staging);
+    staging.end();
+    marked?;
+    tracing::info!("new data complete: replacing the old data");
+    if await_end(server, staging, &mut heartbeat) {
+        return Ok(());
+    }
+    Err(CommandError::text("UNKNOWN The server stops; its next start completes the replacement"))
+}
+
+fn mark_committed(server: &Arc<Server>, staging: &Staging) -> CommandResult {
+    if staging.has_ended() {
+        return Err(ENDED);
+    }
+    if staging.parts_length() > 0 {
+        return Err(CommandError::text("ERR a PART has no ADD; the old data stays"));
+    }
+    let old = Mark::own(server.cluster.as_deref(), staging, Phase::Staging);
+    let catalog = compile(&server.config, staging)?.to_stored()?;
+    let new = old.in_phase(Phase::Removing).with_catalog(&catalog);
+    if server.cluster.is_some() {
+        check_cluster_size(&catalog)?;
+    }
+    check_room(&server.data, staging)?;
+    mark::replace(server, Some(&old), Some(&new)).map_err(|error| {
+        CommandError::new(format!(
+            "UNKNOWN The commit has failed, so the server has all old data or all new data: {error}"
+        ))
+    })
+}
+
+/// After the commit, clients cannot free space. So the disk must have room to write the longest value again, and for
+/// the records of the change stream.
+fn check_room(data: &Data, staging: &Staging) -> CommandResult {
+    let is_recorded_here = data.change_stream().is_some() && !data.is_sharded();
+    let recorded = if is_recorded_here { staging.total_bytes() } else { 0 };
+    let (needed, free) = (staging.longest_command() + recorded, data.disk_space()?.free);
+    if needed <= free {
+        return Ok(());
+    }
+    Err(CommandError::new(format!(
+        "MISCONF disk full: the new data needs {} more bytes to replace the old data, which stays",
+        needed - free
+    )))
+}
+
+fn compile(config: &LiveConfig, staging: &Staging) -> Result<Catalog, CommandError> {
+    let mut catalog = Catalog::default();
+    for entry in staging.entries().iter() {
+        match catalog.add(config, entry, IfExists::Replace, Origin::Stored) {
+            Err(error) if config.current().skip_unreadable == Switch::Yes => {
+                tracing::warn!(%error, "skipped: a library or an index");
+            }
+            outcome => outcome?,
+        }
+    }
+    Ok(catalog)
+}
+
+/// Discards the staged data. Returns when clients can write again.
+pub(crate) fn abort(server: &Server, staging: &Staging) {
+    staging.end();
+    await_end(server, staging, || ());
+}
+
+/// Answers clients with `-LOADING` until [`end_withholding`].
+pub(crate) fn withhold(server: &Server) {
+    server.loading.withhold();
+    mark::observe(server);
+}
+
+/// Serves clients again, if the data was [withheld](Loading::withhold).
+pub(crate) fn end_withholding(server: &Server) {
+    server.loading.end_withholding();
+    mark::observe(server);
+}
+
+/// Waits until a single server has discarded the data whose loader has ended, so that clients can write.
+pub(crate) fn await_discarded(server: &Server) {
+    let is_staged = |mark: Mark| matches!(mark.phase, Phase::Preparing | Phase::Staging);
+    while server.loading.claimed().is_none() && mark::observe(server).is_some_and(is_staged) {
+        if server.data.shutdown().is_requested_within(TICK) {
+            return;
+        }
+    }
+}
+
+/// Waits until clients are served as usual. Returns false if the server stops first.
+fn await_end(server: &Server, staging: &Staging, mut heartbeat: impl FnMut()) -> bool {
+    let is_running = |mark: Mark| mark.id == staging.id() && mark.phase != Phase::Discarding;
+    while mark::observe(server).is_some_and(is_running) {
+        heartbeat();
+        if server.data.shutdown().is_requested_within(TICK) {
+            return false;
+        }
+    }
+    true
+}
+
+fn await_propagation(data: &Data) {
+    if data.cluster().is_some() {
+        data.shutdown().is_requested_within(PROPAGATION_DELAY);
+    }
+}

@@ -1,0 +1,132 @@
+//! The work of each phase on the keys. The leader of a shard does it for the keys of that shard.
+
+use std::sync::Arc;
+
+use aryavarth::{Keyspace, WriteBatch};
+use aryavarth_keyspace::Data;
+use aryavarth_keyspace::databases::copy_entry;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_keyspace::handles::all_keys::{self, Led};
+use aryavarth_resp::cmd;
+use aryavarth_settings::Switch;
+use aryavarth_topology::Database;
+
+use super::TICK;
+use super::mark::{self, Mark, Phase};
+use crate::loading::Loading;
+use crate::proxy::replay::{Duty, Leaders};
+use crate::server::Server;
+
+/// Maximum bytes of keys and values that are moved at once. A longer value is moved alone.
+const MOVED_AT_ONCE: usize = 4 << 20;
+
+const OTHER_PHASE: CommandError =
+    CommandError::text("TRYAGAIN This node knows another phase of the replacement");
+const STILL_READ: CommandError = CommandError::text("TRYAGAIN A command still reads the old data");
+const STOPS: CommandError = CommandError::text("TRYAGAIN The server stops");
+
+/// Stops the requests to other leaders when the mark leaves this phase.
+pub(super) struct InPhase<'s> {
+    pub data: &'s Data,
+    pub loading: &'s Loading,
+    pub mark: Mark,
+}
+
+impl Duty for InPhase<'_> {
+    fn check(&self) -> Result<(), String> {
+        mark::confirm(self.data.cluster(), self.loading, &self.mark)
+            .map_err(|error| error.to_string())
+    }
+
+    fn has_ended(&self) -> bool {
+        self.data.shutdown().is_requested()
+            || Mark::current(self.data.cluster(), self.loading).as_ref() != Some(&self.mark)
+    }
+}
+
+/// Runs the step of a phase in all shards.
+pub(super) fn run_everywhere(server: &Arc<Server>, mark: &Mark) -> CommandResult {
+    let duty = InPhase { data: &server.data, loading: &server.loading, mark: mark.clone() };
+    let Some(leaders) = Leaders::of(server, duty) else {
+        return run(server, mark, &all_keys::all_shards(&server.data));
+    };
+    let request = cmd("REPLACEDATA").arg("STEP").arg(mark.name());
+    leaders.send_to_each(&request, Database::FIRST).map_err(CommandError::because)
+}
+
+/// Runs the step that another node has asked for.
+///
+/// # Errors
+/// If this node knows another phase, or does not lead these shards from the beginning to the end.
+pub(crate) fn run_named(server: &Arc<Server>, name: &[u8], shards: &[Vec<u8>]) -> CommandResult {
+    let mark = mark::observe(server).filter(|mark| mark.name().as_bytes() == name);
+    run(server, &mark.ok_or(OTHER_PHASE)?, shards)
+}
+
+fn run(server: &Arc<Server>, mark: &Mark, shards: &[Vec<u8>]) -> CommandResult {
+    let views = &server.loading.views;
+    while views.is_earlier_view_pinned() {
+        if server.data.shutdown().is_requested_within(TICK) {
+            return Err(STOPS);
+        }
+    }
+    server.data.exclusively(|| {
+        // A transaction may have started its job while this thread waited for the lock.
+        if views.is_earlier_view_pinned() {
+            return Err(STILL_READ);
+        }
+        let led = Led::with(&server.data, shards)?;
+        // The next phase cannot run while this node holds the lock in this term. So a late request cannot
+        // remove keys that were moved.
+        mark::confirm(server.cluster.as_deref(), &server.loading, mark)?;
+        let staged = server.data.databases().all_staged();
+        match mark.phase {
+            Phase::Staging => Err(OTHER_PHASE),
+            Phase::Preparing | Phase::Discarding => remove(&server.data, &led, &staged),
+            Phase::Removing => unannounced(server, || {
+                remove(&server.data, &led, &server.data.databases().all().collect::<Vec<_>>())
+            }),
+            Phase::Moving => unannounced(server, || move_staged(&server.data, &led, &staged)),
+        }
+    })
+}
+
+/// Runs `work`. Forces a full resync of replicas, and invalidates the caches of clients.
+fn unannounced(server: &Server, work: impl FnOnce() -> CommandResult) -> CommandResult {
+    server.primary.feed.restart("the data is replaced");
+    server.checkpoints.note_unlogged_change();
+    // A replica of Redis stores the snapshot that it receives as its RDB file.
+    server.checkpoints.request_save();
+    server.notifier.flush(work)
+}
+
+fn remove(data: &Data, led: &Led, databases: &[Database]) -> CommandResult {
+    // Nothing can read that record again, and its key is not wanted any more.
+    if let Some(error) = all_keys::remove_led(data, led, databases)? {
+        tracing::warn!(%error, "corrupt record among the replaced data");
+    }
+    Ok(())
+}
+
+fn move_staged(data: &Data, led: &Led, staged: &[Database]) -> CommandResult {
+    let move_key = |from: &Keyspace, key: &[u8], batch: &mut WriteBatch| {
+        if data.shutdown().is_requested() {
+            return Err(STOPS);
+        }
+        let to = data.databases().keyspace(Database(from.number().0).unstaged()).number();
+        // Readers rely on this order, because a node applies a long batch in several steps.
+        from.reader().read(key, |entry| copy_entry(&entry, to, batch))?;
+        batch.in_keyspace(from.number()).remove(key);
+        Ok(())
+    };
+    match led.rewrite(data, staged, MOVED_AT_ONCE, move_key)? {
+        None => Ok(()),
+        Some(error) if data.config().current().skip_unreadable == Switch::Yes => {
+            tracing::warn!(%error, "skipped: a corrupt record of the new data");
+            Ok(())
+        }
+        Some(error) => Err(CommandError::because(format!(
+            "{error}; to go on without this record, set skip-unreadable"
+        ))),
+    }
+}

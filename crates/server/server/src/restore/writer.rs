@@ -1,0 +1,219 @@
+//! Runs the commands of a backup, and keeps track of the keys whose commands fail.
+//!
+//! A key is restored completely or not at all. That takes some care, because a large value consists
+//! of many commands, and the log of a continuous backup goes on to change the key. Once a command has
+//! failed, its keys count as corrupt, and so do the keys to which they are later renamed, moved or
+//! copied. A key recovers when a command overwrites or removes it. The keys that are still corrupt
+//! at the end are deleted and reported.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use aryavarth_acl::spec::flags::KeyFlags;
+use aryavarth_backup::{Error, Result};
+use aryavarth_resp::{Args, Decoder, cmd};
+use aryavarth_types::integer::parse_i64;
+use aryavarth_types::validity::named;
+
+use super::{check_command, failed};
+use crate::rdb_files::{Applier, Refused};
+use crate::server::Server;
+
+/// The reply to a command of more bytes is awaited at once, so that its copy is freed.
+const LONG_COMMAND: usize = 4 << 20;
+
+/// What a restore does with a key that the server refuses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnRefusal {
+    Fail,
+    /// Leaves the key out, and restores the others.
+    Skip,
+}
+
+/// A command whose reply has not been read yet.
+struct Unanswered {
+    number: u64,
+    database: u16,
+    command: Vec<u8>,
+}
+
+/// The number of a database, and the name of a key.
+type Key = (u16, Vec<u8>);
+
+/// A command that gives one key the value of another.
+struct Transfer {
+    source: Key,
+    destination: Key,
+    removes_source: bool,
+}
+
+impl Transfer {
+    /// Recognizes the forms in which the change stream has these commands.
+    fn of(name: &str, words: Args<'_>, selected: u16) -> Option<Transfer> {
+        let (database, key) = match name {
+            "rename" => (selected, words.get(2)?),
+            "move" => (database_at(words, 2)?, words.get(1)?),
+            "copy" => (database_at(words, 4).unwrap_or(selected), words.get(2)?),
+            _ => return None,
+        };
+        Some(Transfer {
+            source: (selected, words.get(1)?.to_vec()),
+            destination: (database, key.to_vec()),
+            removes_source: name != "copy",
+        })
+    }
+}
+
+fn database_at(words: Args<'_>, index: usize) -> Option<u16> {
+    u16::try_from(parse_i64(words.get(index)?)?).ok()
+}
+
+pub(super) struct Writer<'s> {
+    server: &'s Server,
+    applier: Applier<'static>,
+    on_refusal: OnRefusal,
+    /// The selected database.
+    database: u16,
+    /// Number of commands so far, which serves the applier as their offset.
+    count: u64,
+    /// Number of commands that have been sent.
+    sent: u64,
+    unanswered: VecDeque<Unanswered>,
+    /// The first error for each corrupt key, by database and name.
+    corrupt: BTreeMap<Key, String>,
+}
+
+impl<'s> Writer<'s> {
+    pub fn open(server: &'s Server, on_refusal: OnRefusal) -> Result<Writer<'s>> {
+        Ok(Writer {
+            server,
+            applier: Applier::open(&server.workers).map_err(failed)?,
+            on_refusal,
+            database: 0,
+            count: 0,
+            sent: 0,
+            unanswered: VecDeque::new(),
+            corrupt: BTreeMap::new(),
+        })
+    }
+
+    /// Adds an encoded command. An error may be that of an earlier command.
+    pub fn run(&mut self, database: u16, command: Vec<u8>) -> Result<()> {
+        check_command(&mut Decoder::default(), &command)?;
+        if std::mem::replace(&mut self.database, database) != database {
+            self.add(cmd("SELECT").number(database.into()).packed())?;
+        }
+        let in_flight = usize::from(command.len() < LONG_COMMAND);
+        self.add(command)?;
+        if self.applier.is_full() { self.flush(in_flight) } else { Ok(()) }
+    }
+
+    fn add(&mut self, command: Vec<u8>) -> Result<()> {
+        self.applier.add_packed(self.count, |batch| {
+            batch.extend_from_slice(&command);
+            Ok::<u64, Error>(1)
+        })?;
+        let unanswered = Unanswered { number: self.count, database: self.database, command };
+        self.unanswered.push_back(unanswered);
+        self.count += 1;
+        Ok(())
+    }
+
+    /// Sends the batch, and waits for all earlier ones. If `in_flight` is 0, also waits for this one.
+    pub fn flush(&mut self, in_flight: usize) -> Result<()> {
+        let mut refusals = VecDeque::from(self.applier.flush(in_flight).map_err(failed)?);
+        let earlier = std::mem::replace(&mut self.sent, self.count);
+        let answered = if in_flight == 0 { self.count } else { earlier };
+        while let Some(command) = pop_if(&mut self.unanswered, |it| it.number < answered) {
+            let refused = pop_if(&mut refusals, |it| it.offset == command.number);
+            if refused.is_some() || !self.corrupt.is_empty() {
+                self.note_outcome(&command, refused)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for all commands, and deletes the corrupt keys. Returns a message for each of them.
+    pub fn remove_skipped(&mut self) -> Result<Vec<String>> {
+        self.flush(0)?;
+        self.on_refusal = OnRefusal::Fail;
+        let mut messages = Vec::new();
+        for ((database, key), error) in std::mem::take(&mut self.corrupt) {
+            messages.push(message(database, &key, &error));
+            self.run(database, cmd("DEL").arg(key).packed())?;
+        }
+        self.flush(0).map(|()| messages)
+    }
+
+    fn note_outcome(&mut self, command: &Unanswered, refused: Option<Refused>) -> Result<()> {
+        let mut decoder = Decoder::default();
+        let words = check_command(&mut decoder, &command.command)?;
+        let spec = self.server.acl.commands.of_request(words);
+        let keys = spec.into_iter().flat_map(|spec| spec.accessed_keys(&words));
+        let keys: Vec<_> =
+            keys.map(|it| ((command.database, words[it.index].to_vec()), it.flags)).collect();
+        let error = match (refused, keys.first()) {
+            (Some(refused), None) => return Err(failed(refused.error)),
+            (Some(refused), _) if !refused.is_lasting() => return Err(failed(refused.error)),
+            (Some(refused), Some(((database, key), _))) if self.on_refusal == OnRefusal::Fail => {
+                return Err(Error::Key(message(*database, key, &refused.error)));
+            }
+            (refused, _) => refused.map(|it| it.error),
+        };
+        let name = spec.map_or("", |it| it.full_name);
+        if let Some(transfer) = Transfer::of(name, words, command.database) {
+            self.follow_transfer(transfer, error);
+            return Ok(());
+        }
+        self.follow_databases(name, words, command.database);
+        for (key, flags) in keys {
+            if let Some(error) = &error {
+                self.corrupt.entry(key).or_insert_with(|| error.clone());
+            } else if flags.intersects(KeyFlags::OW.with(KeyFlags::RM)) {
+                self.corrupt.remove(&key);
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the destination the state of the source. `error` is that of the command.
+    fn follow_transfer(&mut self, transfer: Transfer, error: Option<String>) {
+        let Transfer { source, destination, removes_source } = transfer;
+        let inherited = self.corrupt.get(&source).cloned();
+        match (&inherited, &error) {
+            _ if !removes_source => {}
+            // The command has failed for another reason, so the source remains although it should not.
+            (None, Some(error)) => _ = self.corrupt.insert(source, error.clone()),
+            _ => _ = self.corrupt.remove(&source),
+        }
+        match inherited.or(error) {
+            Some(error) => self.corrupt.insert(destination, error),
+            None => self.corrupt.remove(&destination),
+        };
+    }
+
+    /// Applies a command that empties or exchanges whole databases to the corrupt keys.
+    fn follow_databases(&mut self, name: &str, words: Args<'_>, selected: u16) {
+        match (name, database_at(words, 1), database_at(words, 2)) {
+            ("flushall", ..) => self.corrupt.clear(),
+            ("flushdb", ..) => self.corrupt.retain(|(database, _), _| *database != selected),
+            ("swapdb", Some(one), Some(other)) => {
+                let swapped = |database| match database {
+                    _ if database == one => other,
+                    _ if database == other => one,
+                    _ => database,
+                };
+                let corrupt = std::mem::take(&mut self.corrupt).into_iter();
+                self.corrupt = corrupt.map(|((at, key), why)| ((swapped(at), key), why)).collect();
+            }
+            _ => {}
+        }
+    }
+}
+
+fn pop_if<T>(queue: &mut VecDeque<T>, condition: impl FnOnce(&T) -> bool) -> Option<T> {
+    if queue.front().is_some_and(condition) { queue.pop_front() } else { None }
+}
+
+fn message(database: u16, key: &[u8], error: &str) -> String {
+    format!("{} of database {database} cannot be restored: {error}", named(key))
+}

@@ -1,0 +1,59 @@
+//! Requests that access lists deny.
+
+use aryavarth::UnixMillis;
+use aryavarth_acl::spec::Spec;
+use aryavarth_acl::{AclStore, Denial, LogContext, LogEvent};
+use aryavarth_base::clock;
+use aryavarth_connections::session::Session;
+use aryavarth_keyspace::error::CommandError;
+use aryavarth_resp::Args;
+
+/// Checks a part of a unit against the permissions with which the unit was admitted. Another client that
+/// changes them must not stop it halfway.
+#[inline]
+pub(crate) fn check_as_admitted(
+    session: &Session,
+    spec: &Spec,
+    args: Args<'_>,
+) -> Result<(), Denial> {
+    session.user().permits(spec, &args, session.database())
+}
+
+/// Checks a command against the current permissions. The user may have been changed or deleted.
+pub(crate) fn check(
+    acl: &AclStore,
+    session: &mut Session,
+    spec: &Spec,
+    args: Args<'_>,
+) -> Result<(), Denial> {
+    session.refresh_user(acl).ok_or(Denial::Command)?;
+    session.user().permits(spec, &args, session.database())
+}
+
+/// Records a denied request in `ACL LOG`. Returns the error reply.
+pub(crate) fn record(
+    acl: &AclStore,
+    session: &Session,
+    (spec, args): (&Spec, Args<'_>),
+    denial: Denial,
+    context: LogContext,
+) -> CommandError {
+    let user = session.user();
+    let line = session.client().line(acl.commands);
+    let event = LogEvent {
+        reason: denial.reason(),
+        context,
+        object: denial.object(spec, &args),
+        username: user.name(),
+        client_info: line.as_bytes(),
+    };
+    acl.log().record(&event, UnixMillis(clock::unix_millis()));
+    tracing::debug!(
+        client = session.client().id().0,
+        user = String::from_utf8_lossy(user.name()).into_owned(),
+        command = spec.full_name,
+        reason = denial.reason().name(),
+        "command refused by ACL"
+    );
+    CommandError::new(denial.message(user, spec))
+}

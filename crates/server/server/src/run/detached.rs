@@ -1,0 +1,296 @@
+//! Runs a [unit](super::unit) on a thread other than the worker of its connection. Its writes stay in a
+//! private queue until the commit.
+//!
+//! ```text
+//!  committed data ─▶ commands ─▶ effects in a private queue ─▶ one batch for the shard's queue
+//!                                elements of a new collection ─▶ batches before it
+//! ```
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use aryavarth::{KeyspaceNumber, Snapshot, Term, WriteBatch};
+use aryavarth_acl::spec::Spec;
+use aryavarth_connections::net::ColdReads;
+use aryavarth_connections::session::Session;
+use aryavarth_connections::session::detached::DetachedSession;
+use aryavarth_keyspace::error::{CommandError, CommandResult, LOST};
+use aryavarth_keyspace::handles::access::{KeyView, Source};
+use aryavarth_keyspace::handles::context::{Mode, Visibility};
+use aryavarth_keyspace::handles::tally::Tally;
+use aryavarth_keyspace::handles::work::Thread;
+use aryavarth_keyspace::memory::Held;
+use aryavarth_keyspace::write_lock::WriteLock;
+use aryavarth_keyspace::{Data, Sender};
+use aryavarth_node::Clustered;
+use aryavarth_topology::Database;
+use aryavarth_topology::reserved::FUNCTIONS;
+use aryavarth_types::elements::CollectionId;
+use aryavarth_write_path::{
+    Accepted, BatchError, BatchId, BatchNumber, Log, Note, Observed, Proposed, QueueId, Readiness,
+    State, TouchedQueues, WriteQueue,
+};
+use parking_lot::Mutex;
+
+use super::unit::{Effect, Unit};
+use crate::run::{Handler, ServerContext, Turn};
+use crate::server::Server;
+
+/// The state of a connection that its commands need on another thread.
+pub(crate) struct Detached {
+    pub spec: &'static Spec,
+    handler: Handler,
+    pub queue_id: QueueId,
+    /// The term in which this node leads the shard.
+    term: Term,
+    source: Source,
+    view: KeyView,
+    /// The number of splits of shards when the commands began.
+    splits: u32,
+    session: DetachedSession,
+    /// The database that the commands begin with.
+    pub database: Database,
+    /// What the commands read instead of the newest state.
+    pub snapshot: Option<Snapshot>,
+    tally: Cell<Tally>,
+}
+
+/// A unit that has run. Dropping it undoes it.
+pub(crate) struct Finished {
+    /// Elements of collections whose roots are in `batch`.
+    ahead: Vec<WriteBatch>,
+    batch: WriteBatch,
+    /// The notifications to send once the batch is committed.
+    notes: Vec<Note>,
+    effects: Vec<Effect>,
+    /// What the commands were charged. It counts until the batch is proposed.
+    memory: Held,
+}
+
+impl Finished {
+    pub fn has_writes(&self) -> bool {
+        !self.batch.is_empty()
+    }
+
+    /// Adds the stored form of the catalog of a single server to the writes.
+    pub fn add_catalog(&mut self, stored: &[u8]) {
+        self.batch.in_keyspace(KeyspaceNumber::DEFAULT).set(FUNCTIONS, stored);
+    }
+
+    /// Commits a unit that has written nothing, and so needs no lock.
+    pub fn commit_without_writes(self, server: &Arc<Server>) {
+        debug_assert!(!self.has_writes());
+        self.effects.into_iter().for_each(|effect| effect.release(server));
+    }
+}
+
+impl Detached {
+    pub fn of(cx: &mut ServerContext<'_, '_>) -> Detached {
+        Detached {
+            spec: cx.spec,
+            handler: cx.handler,
+            queue_id: cx.call.queue_id,
+            // A single server has no terms, so a long read need not lock the queue.
+            term: if cx.server().cluster.is_some() { cx.queue().term() } else { Term(0) },
+            source: cx.turn.access.source,
+            view: cx.turn.access.view,
+            splits: cx.server().cluster.as_deref().map_or(0, |it| it.shards.slots().splits()),
+            session: DetachedSession::new(cx.session),
+            database: cx.session.database(),
+            snapshot: None,
+            tally: Cell::new(cx.turn.access.tally),
+        }
+    }
+
+    /// Runs `work`, which sees committed data and its own writes.
+    pub fn run<R>(
+        &self,
+        server: &Arc<Server>,
+        mode: Mode,
+        work: impl FnOnce(&mut ServerContext<'_, '_>) -> R,
+    ) -> (R, Finished) {
+        self.session.run(|session| self.run_in(server, session, mode, work))
+    }
+
+    /// As [`run`](Detached::run), in the session that the connection has lent.
+    pub fn run_in<R>(
+        &self,
+        server: &Arc<Server>,
+        session: &mut Session,
+        mode: Mode,
+        work: impl FnOnce(&mut ServerContext<'_, '_>) -> R,
+    ) -> (R, Finished) {
+        // The observer of the shard gets the notes with the batch. It may need all changed keys.
+        let observed = Arc::new(Observed::default());
+        observed.want_all(true);
+        let log = Arc::new(PrivateLog::default());
+        let private = WriteQueue::new(self.queue_id, Arc::clone(&log) as Arc<dyn Log>, observed);
+        if let Source::Leader(term) = self.source {
+            private.lock().lead(term);
+        }
+        let (cold_reads, touched) = (ColdReads::default(), TouchedQueues::default());
+        let mut turn = Turn::new(
+            server,
+            server.stats.of_scripts(),
+            self.session.sender(),
+            &cold_reads,
+            &touched,
+        );
+        turn.unit = Unit::on_own_thread(server.data.charge(self.session.sender()));
+        turn.access.use_private_queue(&private);
+        turn.access.thread = Thread::Own;
+        turn.access.tally = self.tally.get().for_next_run();
+        turn.access.source = self.source;
+        turn.access.view = self.view;
+        turn.access.snapshot = self.snapshot.clone();
+        turn.access.select(self.database);
+        // Fixes the time for expiry now, together with that of the snapshot.
+        turn.access.reader.now();
+        let entry = (self.spec, self.handler);
+        let how = (mode, Visibility::Uncommitted);
+        let mut cx = ServerContext::new(&mut turn, session, entry, self.queue_id, how);
+        cx.call.first_own = 0;
+        let outcome = work(&mut cx);
+        let (batch, notes) = cx.queue().take_open();
+        let effects = cx.turn.unit.take_effects();
+        self.tally.set(cx.turn.access.tally);
+        let charged = cx.turn.access.memory.taken() + cx.turn.unit.memory().taken();
+        drop(turn);
+        drop(private);
+        let memory = server.data.memory().hold(if batch.is_empty() { 0 } else { charged });
+        (outcome, Finished { ahead: log.take(), batch, notes, effects, memory })
+    }
+
+    /// Whether the commands read a replica that does not lead. No lock of keys stops its writes.
+    pub fn reads_follower(&self) -> bool {
+        self.source == Source::Follower
+    }
+
+    /// Fails if the keys of the commands may be in another shard now, or if the commands began on the
+    /// leader and another leader may have written their keys.
+    pub fn confirm(&self, cluster: Option<&Clustered>) -> CommandResult {
+        let Some(cluster) = cluster else { return Ok(()) };
+        let has_role = match self.source {
+            Source::Single => return Ok(()),
+            Source::Follower => true,
+            Source::Leader(term) => {
+                cluster.shards.of(self.queue_id.shard()).lease().is_some_and(|it| it.term == term)
+            }
+        };
+        if has_role && cluster.shards.slots().splits() == self.splits { Ok(()) } else { Err(LOST) }
+    }
+
+    /// Proposes the writes of a unit, releases the lock of its `keys`, and waits for the log. Then releases
+    /// its other effects.
+    ///
+    /// # Errors
+    /// If the writes are refused, or their outcome is unknown. The other effects are dropped then.
+    pub fn commit(
+        &self,
+        server: &Arc<Server>,
+        lock: WriteLock<'_>,
+        keys: &[&[u8]],
+        Finished { ahead, batch, notes, effects, memory }: Finished,
+    ) -> CommandResult {
+        self.write_ahead(&server.data, &lock, ahead)?;
+        let proposed = lock.proposing(self.queue_id, batch.bytes(), |state| {
+            self.propose(server, state, keys, batch, notes)
+        })?;
+        drop(memory);
+        drop(lock);
+        if let Some(batch) = proposed {
+            server.data.await_commit(batch)?;
+        }
+        effects.into_iter().for_each(|effect| effect.release(server));
+        Ok(())
+    }
+
+    /// Writes the elements of a new collection, which no command sees before the root is written. The
+    /// queue is free between the batches, so other clients wait for two of them at most.
+    fn write_ahead(
+        &self,
+        data: &Data,
+        lock: &WriteLock<'_>,
+        batches: Vec<WriteBatch>,
+    ) -> CommandResult {
+        let first = batches.first().and_then(|batch| batch.operations().next());
+        if let Some(id) = first.and_then(|element| CollectionId::of_element(element.key)) {
+            lock.add_collection(self.queue_id, id);
+        }
+        let mut earlier = None;
+        for batch in batches {
+            let proposed = lock.proposing(self.queue_id, batch.bytes(), |state| {
+                // On a busy machine the lease may expire for a moment. Only the root needs it.
+                let may_write = data.cluster().is_none() || state.is_in_term(self.term);
+                may_write.then(|| state.propose(batch)).ok_or(LOST)
+            })?;
+            if let Some(earlier) = earlier.replace(proposed) {
+                data.await_turn_after(earlier)?;
+            }
+        }
+        // An answered batch has renewed the lease, which the root needs.
+        Ok(earlier.map_or(Ok(()), |last| data.await_commit(last))?)
+    }
+
+    /// Proposes a batch, unless it is empty. `keys` are those that the caller has locked.
+    ///
+    /// # Errors
+    /// If this node no longer leads the shard, or some of the keys now belong to another shard, where
+    /// they are not locked. Nothing is written then.
+    fn propose(
+        &self,
+        server: &Server,
+        state: &mut State,
+        keys: &[&[u8]],
+        batch: WriteBatch,
+        notes: Vec<Note>,
+    ) -> Result<Option<BatchId>, CommandError> {
+        let data = &*server.data;
+        let is_here = |key: &[u8]| data.queue_of(key) == self.queue_id;
+        if data.has_several_queues() && !keys.iter().all(|key| is_here(key)) {
+            return Err(LOST);
+        }
+        self.confirm(data.cluster())?;
+        if batch.is_empty() {
+            return Ok(None);
+        }
+        if let Some(cluster) = data.cluster() {
+            let local = cluster.shards.of(self.queue_id.shard());
+            let leads = local.lease().is_some_and(|lease| lease.term == self.term);
+            if !leads
+                || local.is_closed()
+                || state.lead(self.term) == Readiness::Pending
+                || !batch.operations().all(|operation| is_here(operation.key))
+            {
+                return Err(LOST);
+            }
+        }
+        if self.session.sender() == Sender::Server {
+            server.replica.ledger.note_commit(state);
+        }
+        Ok(Some(state.propose_noted(batch, notes)))
+    }
+}
+
+/// The log of a private queue. It gets the elements of new collections. Other effects are taken from the
+/// queue.
+#[derive(Default)]
+struct PrivateLog(Mutex<Vec<Arc<Proposed>>>);
+
+impl PrivateLog {
+    /// The batches, after the queue was dropped.
+    fn take(&self) -> Vec<WriteBatch> {
+        let proposed = std::mem::take(&mut *self.0.lock());
+        let batches = proposed.into_iter().map(|proposed| Arc::clone(&proposed.batch));
+        batches.map(Arc::unwrap_or_clone).collect()
+    }
+}
+
+impl Log for PrivateLog {
+    fn propose(&self, proposed: &Arc<Proposed>) -> Result<Accepted, BatchError> {
+        self.0.lock().push(Arc::clone(proposed));
+        Ok(Accepted::InFlight)
+    }
+
+    fn complete_after(&self, _: BatchNumber) {}
+}

@@ -1,0 +1,163 @@
+//! Waits until the writes before a command are synced, or on other nodes: for `WAIT` and `WAITAOF`.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_connections::clients::Client;
+use aryavarth_keyspace::Data;
+use aryavarth_node::Clustered;
+use aryavarth_replication::EntryIndex;
+use aryavarth_topology::{META_GROUP, ShardId};
+use aryavarth_write_path::{BatchId, QueueId, SyncQueue};
+
+use crate::psync::primary::feed::Feed;
+use crate::run::ServerContext;
+
+/// Interval between checks of the followers.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// The interval after the first checks.
+const SLOW_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Which copies of a write count.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Copies {
+    /// Copies on the other nodes, which are synced.
+    Synced,
+    /// Copies on the other nodes and on replicas. A replica may have its copy only in memory.
+    Anywhere,
+}
+
+/// The writes before a command, and how long it waits for how many copies of them.
+pub(crate) struct EarlierWrites {
+    data: Arc<Data>,
+    sync_queue: Arc<SyncQueue>,
+    feed: Arc<Feed>,
+    /// The client may leave meanwhile.
+    client: Weak<Client>,
+    /// All earlier writes have completed once these have.
+    written: Vec<BatchId>,
+    replicas: i64,
+    until: Option<Duration>,
+}
+
+impl EarlierWrites {
+    pub fn of(
+        cx: &mut ServerContext<'_, '_>,
+        replicas: i64,
+        longest: Option<Duration>,
+    ) -> EarlierWrites {
+        EarlierWrites {
+            written: cx.data().propose_gathered(),
+            data: Arc::clone(&cx.server().data),
+            sync_queue: Arc::clone(&cx.server().log.sync_queue),
+            feed: Arc::clone(&cx.server().primary.feed),
+            client: Arc::downgrade(cx.session.client()),
+            replicas,
+            until: longest.map(|longest| clock::monotonic() + longest),
+        }
+    }
+
+    /// Whether it is pointless to wait longer.
+    fn is_over(&self) -> bool {
+        self.client.strong_count() == 0
+            || self.data.cluster().is_some() && self.data.shutdown().is_requested()
+            || self.until.is_some_and(|until| clock::monotonic() >= until)
+    }
+
+    /// The time until the next check whether the wait [is over](EarlierWrites::is_over).
+    fn pause(&self) -> Duration {
+        let left = self.until.map(|until| until.saturating_sub(clock::monotonic()));
+        left.map_or(SLOW_INTERVAL, |left| left.min(SLOW_INTERVAL))
+    }
+
+    /// Waits until all earlier writes have completed, at most until the timeout.
+    async fn completed(&self) {
+        for &batch in &self.written {
+            while !self.data.is_complete(batch) && !self.is_over() {
+                let _ = tokio::time::timeout(self.pause(), self.data.completion(batch)).await;
+            }
+        }
+    }
+
+    fn is_complete(&self) -> bool {
+        self.written.iter().all(|batch| self.data.is_complete(*batch))
+    }
+
+    /// Whether all earlier writes are committed.
+    fn has_succeeded(&self) -> bool {
+        let has_failed = |batch: &BatchId| self.data.has_failed(*batch);
+        self.is_complete() && !self.written.iter().any(has_failed)
+    }
+
+    /// Blocks the thread until the writes are synced, on a single server. Returns whether they are.
+    pub fn sync_now(&self) -> bool {
+        let is_done = || self.is_complete() || self.is_over();
+        self.data.block_until(QueueId::FIRST, is_done);
+        let left = self.until.map(|until| until.saturating_sub(clock::monotonic()));
+        self.has_succeeded() && self.sync_queue.sync_now(left)
+    }
+
+    /// Syncs the writes on this node of a cluster. Returns whether they are synced.
+    pub async fn sync(&self) -> bool {
+        self.completed().await;
+        let has_succeeded = self.has_succeeded();
+        let data = Arc::clone(&self.data);
+        let synced = tokio::task::spawn_blocking(move || data.sync().is_ok()).await;
+        has_succeeded && synced.unwrap_or(false)
+    }
+
+    /// Waits for enough followers, or for the timeout. Returns how many have all earlier writes.
+    pub async fn reached(&self, copies: Copies) -> i64 {
+        self.completed().await;
+        if !self.is_complete() {
+            // Unknown before the writes have completed.
+            return 0;
+        }
+        let Some(cluster) = self.data.cluster() else { return 0 };
+        let (mark, begun) = (Mark::now(cluster), clock::monotonic());
+        let feed = &self.feed;
+        // A replica that comes later gets these writes with its snapshot.
+        let offset = (copies == Copies::Anywhere).then(|| feed.changed_until());
+        if offset.is_some() {
+            feed.ask_replicas();
+        }
+        loop {
+            let replicas = offset.map_or(0, |offset| feed.count_having(offset));
+            let reached = (mark.reached(cluster) + replicas) as i64;
+            if reached >= self.replicas || self.is_over() {
+                return reached;
+            }
+            let waited = clock::monotonic().saturating_sub(begun);
+            let pause = if waited < SLOW_INTERVAL * 5 { POLL_INTERVAL } else { self.pause() };
+            tokio::time::sleep(pause).await;
+        }
+    }
+}
+
+/// Positions in the logs of all shards led at some moment. Followers are waited for until they
+/// reach them.
+#[derive(Debug)]
+pub(crate) struct Mark(Vec<(ShardId, EntryIndex)>);
+
+impl Mark {
+    /// After all acknowledged writes. Reads the logs themselves, as the status of a group lags
+    /// behind.
+    pub(crate) fn now(cluster: &Clustered) -> Mark {
+        let applied = |shard| Some((shard, cluster.shards.of(shard).group()?.applied()?.index));
+        Mark(cluster.shards.led().filter_map(applied).collect())
+    }
+
+    /// The number of followers that have reached it, in the shard with the fewest; 0 if this node
+    /// leads none.
+    pub(crate) fn reached(&self, cluster: &Clustered) -> usize {
+        let count = |(shard, index): &(ShardId, EntryIndex)| {
+            debug_assert_ne!(*shard, META_GROUP);
+            let Some(group) = cluster.shards.of(*shard).group() else { return 0 };
+            let status = group.status();
+            let others = status.members.iter().filter(|member| member.node != group.node());
+            others.filter(|member| member.matched >= Some(*index)).count()
+        };
+        self.0.iter().map(count).min().unwrap_or(0)
+    }
+}

@@ -1,0 +1,414 @@
+//! Runs the commands of a script.
+
+use aryavarth::Claim;
+use aryavarth_acl::LogContext;
+use aryavarth_acl::spec::flags::Categories;
+use aryavarth_acl::spec::flags::Flags;
+use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_base::containment::uncontained;
+use aryavarth_keyspace::error::{
+    CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, Needs, RESERVED,
+};
+use aryavarth_keyspace::handles::access::Source;
+use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::write_lock::lock_records;
+use aryavarth_lua::{Flags as ScriptFlags, Host, LogLevel, Random, RunError, Verdict};
+use aryavarth_node::reserved;
+use aryavarth_resp::{Args, OwnedRequest, Reply};
+use aryavarth_topology::Slot;
+use aryavarth_write_path::Note;
+
+use super::{BEFORE_KEYS, Invocation};
+use crate::run::unit::Allowance;
+use crate::run::{Entry, Resolver, ServerContext, denial};
+use crate::scripting::running::Running;
+
+/// How often a script may be checked on a worker. Then it moves to a thread of its own.
+const CHECKS_ON_WORKER: u32 = 1000;
+/// Maximum length of a string or a table of a script on a worker, in bytes. Lua reads a whole string
+/// in one instruction.
+const LONGEST_ON_WORKER: usize = 1 << 20;
+
+/// What a script may do.
+struct Rights {
+    is_readonly: bool,
+    /// Whether it has declared keys, and so belongs to a shard.
+    has_keys: bool,
+    /// The only slot that it may use, in a cluster.
+    slot: Option<Slot>,
+    /// Whether it may store something while the data exceeds `maxmemory`, or the disk is full.
+    ignores_data_limit: bool,
+}
+
+impl Rights {
+    fn new(spec: &Spec, flags: Option<ScriptFlags>, first_key: Option<&[u8]>) -> Rights {
+        let has = |flag| flags.is_some_and(|flags| flags.contains(flag));
+        let is_bound = flags.is_some() && !has(ScriptFlags::ALLOW_CROSS_SLOT_KEYS);
+        Rights {
+            is_readonly: spec.flags.contains(Flags::READONLY) || has(ScriptFlags::NO_WRITES),
+            has_keys: first_key.is_some(),
+            slot: first_key.filter(|_| is_bound).map(Slot::of),
+            ignores_data_limit: has(ScriptFlags::ALLOW_OOM),
+        }
+    }
+}
+
+pub(super) struct ScriptHost<'h, 'c, 's> {
+    cx: &'h mut ServerContext<'c, 's>,
+    rights: Rights,
+    /// Whether the client has sent the script in a transaction.
+    mode: Mode,
+    /// `None` on a worker.
+    running: Option<&'h Running>,
+    allowance: Allowance,
+    checks_on_worker: u32,
+    resolver: Resolver,
+    has_written: bool,
+    /// Why the script must end. It runs no further command, even if it catches the error.
+    stop: Option<CommandError>,
+    /// Number of notes in the open batch that are charged, or are not those of the script.
+    charged_notes: Option<usize>,
+    /// The error of the last command. It is counted unless the script fails with it, as that is
+    /// counted anyway.
+    uncounted: Option<String>,
+}
+
+impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
+    #[inline]
+    pub fn new(
+        cx: &'h mut ServerContext<'c, 's>,
+        invocation: &Invocation<'_>,
+        running: Option<&'h Running>,
+    ) -> ScriptHost<'h, 'c, 's> {
+        let Invocation { program, args, keys, resolver, mode } = *invocation;
+        let first_key = if keys > 0 { args.get(BEFORE_KEYS) } else { None };
+        ScriptHost {
+            rights: Rights::new(cx.spec, program.flags(), first_key),
+            cx,
+            mode,
+            running,
+            allowance: match mode {
+                Mode::Single => Allowance::SCRIPT,
+                Mode::Transaction => Allowance::SCRIPT_IN_TRANSACTION,
+            },
+            checks_on_worker: 0,
+            resolver,
+            has_written: false,
+            stop: None,
+            charged_notes: None,
+            uncounted: None,
+        }
+    }
+
+    /// The result of the script, from that of the interpreter and the reply that the script has returned.
+    #[inline]
+    pub fn finish(&mut self, outcome: Result<(), RunError>, returned: &[u8]) -> CommandResult {
+        if let (Ok(()), None, [b'-', text @ .., b'\r', b'\n']) = (&outcome, &self.stop, returned) {
+            self.count_returned(&String::from_utf8_lossy(text));
+        }
+        if !matches!(outcome, Err(RunError::Raised { is_counted: true, .. })) {
+            self.count_error();
+        }
+        match outcome {
+            Ok(()) if self.stop.is_none() => Ok(()),
+            outcome => Err(self.failure(outcome.err())),
+        }
+    }
+
+    #[cold]
+    fn failure(&mut self, error: Option<RunError>) -> CommandError {
+        match (self.stop.take(), error) {
+            (
+                Some(
+                    stop @ (CommandError::Again(_)
+                    | CommandError::Retry(_)
+                    | CommandError::Store(_)),
+                ),
+                _,
+            ) => stop,
+            // The interpreter has added the line of the script.
+            (Some(stop), Some(RunError::Raised { text, .. }))
+                if text.starts_with(&stop.to_string()) =>
+            {
+                CommandError::Limit(text.into())
+            }
+            (Some(stop), _) => stop,
+            (None, Some(RunError::Raised { text, .. })) => CommandError::new(text),
+            (None, Some(RunError::OutOfMemory(text))) => CommandError::Limit(text.into()),
+            // A string or a table is too long for a worker.
+            (None, Some(RunError::Stopped) | None) => Needs::OtherThread.into(),
+        }
+    }
+
+    /// The error of the last command counts once, also if the script returns it.
+    #[cold]
+    fn count_returned(&mut self, error: &str) {
+        if self.uncounted.as_deref() != Some(error) {
+            self.cx.count_error(error);
+        }
+    }
+
+    fn count_error(&mut self) {
+        if let Some(error) = self.uncounted.take() {
+            self.cx.count_error(&error);
+        }
+    }
+
+    /// Fails if the script was killed.
+    fn check_killed(&mut self) -> CommandResult {
+        let Some(text) = self.running.and_then(Running::killed) else { return Ok(()) };
+        self.cx.turn.unit.note_killed_script();
+        // Redis kills only scripts without writes, and continues their transactions.
+        match self.mode == Mode::Transaction && !self.has_written {
+            true => Err(CommandError::new(text)),
+            false => Err(CommandError::Limit(text.into())),
+        }
+    }
+
+    /// Finds the command, and checks whether the script may run it now.
+    fn admit(&mut self, args: Args<'_>) -> Result<Entry, CommandError> {
+        let (spec, handler) = (self.resolver)(args).ok_or(UNKNOWN)?;
+        let checked = self.examine(spec, args);
+        if checked.is_err() && self.cx.turn.access.tally.is_new() {
+            self.cx.turn.stats.command(spec.id).reject();
+        }
+        checked.map(|()| (spec, handler))
+    }
+
+    fn examine(&mut self, spec: &Spec, args: Args<'_>) -> CommandResult {
+        if !spec.accepts(args.len()) {
+            return Err(WRONG_ARGUMENTS);
+        }
+        let changes_session = matches!(spec.special, Special::ReadOnly | Special::ReadWrite);
+        if changes_session || spec.flags.intersects(Flags::NOSCRIPT.with(Flags::NO_MULTI)) {
+            return Err(NOT_ALLOWED);
+        }
+        if self.cx.server().hides_stale_data(self.cx.session.sender())
+            && !spec.flags.contains(Flags::STALE)
+        {
+            return Err(STALE_REPLICA);
+        }
+        self.permit(spec, args)?;
+        let writes = spec.flags.contains(Flags::WRITE);
+        if self.rights.is_readonly && (writes || spec.flags.contains(Flags::PUBSUB)) {
+            return Err(READ_ONLY);
+        }
+        if writes {
+            self.check_writable()?;
+        }
+        if writes && !self.has_written {
+            if self.cx.server().lacks_replicas() && !self.cx.session.sender().is_trusted() {
+                return Err(NO_REPLICAS);
+            }
+            let grows = spec.flags.contains(Flags::DENYOOM) && !self.rights.ignores_data_limit;
+            let is_refused = self.cx.server().data.refuses_scripts_of(self.cx.session.sender());
+            if grows && is_refused {
+                return Err(self.cx.server().data.refusal());
+            }
+            let state = self.cx.queue();
+            let refusal = if grows { state.refusal() } else { state.fence() };
+            refusal.map_or(Ok(()), |error| Err(CommandError::from(error)))?;
+        }
+        if writes {
+            self.charge_notes()?;
+        }
+        spec.keys(&args).try_for_each(|key| self.check_key(&args[key]))
+    }
+
+    /// The role of a Redis cannot change between two writes of a unit. Here that undoes the unit.
+    fn check_writable(&mut self) -> CommandResult {
+        self.cx.server().check_writable(self.cx.session.sender()).map_err(|error| {
+            let has_own_batch =
+                !self.cx.turn.unit.is_on_worker() && self.cx.queue().gathered().0 > 0;
+            if self.has_written || has_own_batch { error.into_limit() } else { error }
+        })
+    }
+
+    /// Charges the notes of earlier writes. Each has a copy of its key, so the limit of a batch does not
+    /// bound them: a change of an element is short, however long the key of its collection is.
+    fn charge_notes(&mut self) -> CommandResult {
+        let notes = self.cx.queue().notes();
+        let count = notes.len();
+        let new = notes.get(self.charged_notes.unwrap_or(count)..).unwrap_or_default();
+        let bytes = new.iter().map(Note::size).sum();
+        if !self.cx.turn.unit.memory().take(bytes) {
+            return Err(NO_MEMORY);
+        }
+        self.charged_notes = Some(count);
+        Ok(())
+    }
+
+    fn permit(&mut self, spec: &Spec, args: Args<'_>) -> CommandResult {
+        let (session, server) = (&mut *self.cx.session, self.cx.turn.server);
+        if session.sender().is_trusted() {
+            // The script comes from a file or a source, which may use the data and nothing else.
+            let reads = spec.flags.contains(Flags::READONLY) || spec.is_same_everywhere;
+            return if reads { Ok(()) } else { spec.check_replayable().map_err(CommandError::new) };
+        }
+        let Err(denial) = denial::check_as_admitted(session, spec, args) else {
+            return Ok(());
+        };
+        let denied = denial.message(session.user(), spec);
+        if self.cx.turn.access.tally.is_new() {
+            denial::record(&server.acl, session, (spec, args), denial, LogContext::Lua);
+        }
+        let why = denied.strip_prefix("NOPERM ").unwrap_or(&denied);
+        Err(CommandError::because(format!("ACL failure in script: {why}")))
+    }
+
+    /// Whether a command may write a locked key.
+    fn meets_lock(&mut self, spec: &Spec, args: Args<'_>) -> bool {
+        // A search waits for the lock of its index.
+        if self.cx.turn.unit.is_on_worker() && spec.categories.contains(Categories::SEARCH) {
+            return true;
+        }
+        let locks = self.cx.queue().locks();
+        let is_locked = |key: &&[u8]| locks.cover(key);
+        locks.are_held()
+            && (spec.writes_all_keys() || spec.keys_to_write(args).iter().any(is_locked))
+    }
+
+    /// All effects of a script must be in one batch, so its keys must be in one shard.
+    fn check_key(&self, key: &[u8]) -> CommandResult {
+        let server = self.cx.turn.server;
+        if reserved::is_reserved(key) {
+            return Err(RESERVED);
+        }
+        if !server.data.is_sharded() {
+            return Ok(());
+        }
+        if !self.rights.has_keys || server.data.queue_of(key) != self.cx.call.queue_id {
+            return Err(NOT_LOCAL);
+        }
+        match self.rights.slot {
+            Some(slot) if Slot::of(key) != slot => Err(OTHER_SLOT),
+            _ => Ok(()),
+        }
+    }
+
+    /// Runs a command, as a transaction does.
+    fn perform(
+        &mut self,
+        (spec, handler): Entry,
+        args: Args<'_>,
+        reply: &mut Reply<'_>,
+    ) -> CommandResult {
+        if self.meets_lock(spec, args) {
+            return Err(Needs::OtherThread.into());
+        }
+        let is_write = spec.flags.contains(Flags::WRITE);
+        // As above `maxmemory` in Redis, a script is not stopped halfway by a full disk.
+        let may_store = self.has_written || self.rights.ignores_data_limit;
+        self.has_written |= is_write;
+        if let Some(running) = self.running
+            && is_write
+            && self.mode == Mode::Single
+        {
+            running.note_write();
+        }
+        let queue_id = self.cx.call.queue_id;
+        let cx = &mut *self.cx;
+        let is_on_own_thread = !cx.turn.unit.is_on_worker();
+        if is_on_own_thread && cx.turn.access.source == Source::Follower {
+            cx.turn.access.records_lock =
+                Some(lock_records(cx.turn.server.cluster.as_deref(), queue_id)?);
+        }
+        cx.time_part(spec, args, |cx| {
+            if !is_on_own_thread {
+                self.allowance.begin_at(cx.turn.began);
+            }
+            // The script needs the whole reply, however long it is.
+            let call = cx.session.begin_script_call();
+            cx.turn.runs_script = true;
+            cx.turn.access.least_claim = if may_store { Claim::Update } else { Claim::Growth };
+            let result = cx.run_part((spec, handler), args, reply);
+            cx.turn.access.least_claim = Claim::Growth;
+            cx.turn.runs_script = false;
+            cx.session.end_script_call(call);
+            if is_on_own_thread {
+                cx.turn.access.records_lock = None;
+            }
+            result
+        })
+    }
+}
+
+impl Host for ScriptHost<'_, '_, '_> {
+    fn call(&mut self, words: &OwnedRequest, reply: &mut Reply<'_>) {
+        if let Some(stop) = &self.stop {
+            return reply.error(&stop.to_string());
+        }
+        self.count_error();
+        let (args, start) = (words.args(), reply.buffer().len());
+        let result =
+            uncontained(|| self.admit(args).and_then(|entry| self.perform(entry, args, reply)));
+        if let Err(error) = result {
+            let text = error.to_string();
+            reply.buffer().truncate(start);
+            reply.error(&text);
+            match error.undoes_unit() {
+                true => self.stop = Some(error),
+                false => self.uncounted = Some(text),
+            }
+        }
+    }
+
+    fn may_run(&mut self, words: &OwnedRequest) -> Option<bool> {
+        let args = words.args();
+        let (spec, _) = (self.resolver)(args)?;
+        Some(denial::check_as_admitted(self.cx.session, spec, args).is_ok())
+    }
+
+    fn log(&mut self, level: LogLevel, message: &str) {
+        if self.stop.is_some() || !self.cx.turn.access.tally.is_new() {
+            return;
+        }
+        match level {
+            LogLevel::Debug | LogLevel::Verbose => tracing::debug!(text = message, "script"),
+            LogLevel::Notice => tracing::info!(text = message, "script"),
+            LogLevel::Warning => tracing::warn!(text = message, "script"),
+        }
+    }
+
+    fn check(&mut self) -> Verdict {
+        self.checks_on_worker += u32::from(self.cx.turn.unit.is_on_worker());
+        if self.checks_on_worker > CHECKS_ON_WORKER {
+            self.stop.get_or_insert(Needs::OtherThread.into());
+        }
+        self.check_time()
+    }
+
+    fn check_time(&mut self) -> Verdict {
+        if self.stop.is_none() {
+            let checked = uncontained(|| {
+                self.check_killed().and_then(|()| self.cx.check_limits(&mut self.allowance))
+            });
+            self.stop = checked.err();
+        }
+        if self.stop.is_some() { Verdict::Stop } else { Verdict::Continue }
+    }
+
+    fn longest_block(&self) -> usize {
+        if self.cx.turn.unit.is_on_worker() { LONGEST_ON_WORKER } else { usize::MAX }
+    }
+
+    fn random(&self) -> &Random {
+        &self.cx.turn.server.scripting.random
+    }
+}
+
+const UNKNOWN: CommandError = CommandError::text("ERR Unknown Redis command called from script");
+const WRONG_ARGUMENTS: CommandError =
+    CommandError::text("ERR Wrong number of args calling Redis command from script");
+const NOT_ALLOWED: CommandError =
+    CommandError::text("ERR This Redis command is not allowed from script");
+const STALE_REPLICA: CommandError =
+    CommandError::text("ERR Can not execute the command on a stale replica");
+const READ_ONLY: CommandError =
+    CommandError::text("ERR Write commands are not allowed from read-only scripts.");
+/// Redis Cluster keeps the earlier writes, but it accepts all keys of a node.
+const NOT_LOCAL: CommandError =
+    CommandError::limit("ERR Script attempted to access a non local key in a cluster node");
+/// It undoes the script, too: the outcome must not depend on which slots share a shard.
+const OTHER_SLOT: CommandError =
+    CommandError::limit("ERR Script attempted to access keys that do not hash to the same slot");

@@ -1,0 +1,456 @@
+//! Runs the commands of a transaction as one step, with their effects in one batch.
+//!
+//! ```text
+//!  WATCH k ─▶ flag, raised by any write to k
+//!  MULTI ─▶ commands are queued, checked but not run
+//!  EXEC ─▶ flag raised? nothing happens, the reply is null
+//!          otherwise all commands run while the queue is locked, so no other write comes between,
+//!          and their writes are in one batch
+//! ```
+
+mod long;
+mod role_change;
+
+use aryavarth::UnixMillis;
+use aryavarth_acl::spec::flags::{Categories, Flags};
+use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_acl::{Denial, LogContext};
+use aryavarth_connections::notify::Notifier;
+use aryavarth_connections::session::watched_keys::{Watched, WatchedKeys};
+use aryavarth_connections::session::{Session, Transaction};
+use aryavarth_keyspace::Data;
+use aryavarth_keyspace::error::{
+    CommandError, CommandResult, MASTER_DOWN, NO_MEMORY, NO_REPLICAS, Needs,
+};
+use aryavarth_keyspace::handles::copies::{LONG_WRITE, OVERHEAD};
+use aryavarth_keyspace::handles::work::{MAX_ELEMENTS_ON_WORKER, Thread};
+use aryavarth_resp::{Args, Reply};
+use aryavarth_topology::Database;
+use aryavarth_types::integer;
+use aryavarth_write_path::{State, WatchFlag, planted};
+
+use super::unit::Allowance;
+use super::{Resolver, denial};
+use crate::jobs::Class;
+use crate::proxy::replicated::Replicated;
+use crate::run::{ServerContext, Turn};
+
+pub(crate) use self::long::is_long;
+
+/// The error of an `EXEC` after a queued command was refused.
+const DISCARDED: CommandError =
+    CommandError::text("EXECABORT Transaction discarded because of previous errors.");
+
+/// Maximum number of keys that `WATCH` passes before other connections are served.
+const WATCHED_AT_ONCE: usize = 8192;
+
+/// Number of commands up to which a transaction reads no clock, unless one may take long.
+const UNTIMED_COMMANDS: usize = 256;
+/// The categories of commands that may read many elements.
+const COLLECTIONS: [Categories; 6] = [
+    Categories::HASH,
+    Categories::LIST,
+    Categories::SET,
+    Categories::SORTEDSET,
+    Categories::STREAM,
+    Categories::GEO,
+];
+/// Length of a channel that patterns are quickly compared with, in bytes.
+const SHORT_CHANNEL: usize = 256;
+
+/// Watches keys, and replies once all are watched. With many keys, the command runs again after other
+/// connections were served, and continues.
+pub(crate) fn watch(
+    cx: &mut ServerContext<'_, '_>,
+    keys: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let (database, keyspace) = (cx.turn.access.database, cx.turn.access.keyspace.number());
+    let passed = cx.session.waiting().passed_by_watch();
+    for (number, key) in keys.iter().enumerate().skip(passed) {
+        if number == passed + WATCHED_AT_ONCE {
+            cx.session.waiting_mut().interrupt_watch(number);
+            return Err(Needs::NextTurn.into());
+        }
+        if cx.session.watched().contains(database, key)
+            || (number > 0 && planted::later_keys_are_not_watched())
+        {
+            continue;
+        }
+        let flag = cx.session.watch_flag().clone();
+        // From here on, writes raise the flag. What is read next can only be newer.
+        cx.queue().watch(keyspace, key, &flag);
+        let expiry = cx.data().expiry(key);
+        // A key that cannot be read stays watched.
+        let expires_at = expiry.as_ref().ok().copied().flatten().flatten();
+        let watched = Watched { queue_id: cx.call.queue_id, expires_at };
+        cx.session.watch(database, key, watched);
+        expiry?;
+    }
+    reply.ok();
+    Ok(())
+}
+
+/// Runs a transaction on the worker, or on another thread if it is long. Ends the watch of its keys.
+pub(crate) fn run(
+    cx: &mut ServerContext<'_, '_>,
+    transaction: Transaction,
+    resolver: Resolver,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    // It was begun before the server became a replica.
+    if let Err(error) = cx.server().check_writable(cx.session.sender())
+        && transaction.has(Flags::WRITE)
+    {
+        forget_watched(cx);
+        return Err(error);
+    }
+    if cx.server().lacks_replicas()
+        && !cx.session.sender().is_trusted()
+        && transaction.has(Flags::WRITE)
+    {
+        forget_watched(cx);
+        return Err(aborted(&NO_REPLICAS.to_string()));
+    }
+    if cx.server().hides_stale_data(cx.session.sender())
+        && transaction.commands().any(|(spec, _)| !spec.flags.contains(Flags::STALE))
+    {
+        forget_watched(cx);
+        return Err(aborted(&MASTER_DOWN.to_string()));
+    }
+    let keeps_missing = cx.session.waiting().has_fetched_enough() && long::is_movable(&transaction);
+    if !transaction.has_errors()
+        && (keeps_missing
+            || is_long(&transaction)
+            || uses_indexes(&transaction)
+            || may_take_long_once(&transaction) && !cx.session.sender().is_trusted()
+            || waits_for_nodes(cx.server().replicated.as_ref(), &transaction))
+    {
+        return long::start(cx, transaction, resolver, reply);
+    }
+    if !transaction.has_errors() && transaction.may_write() {
+        // Before the watched keys are checked: they change if the log refuses earlier writes.
+        cx.data().limits().make_room_for(transaction.memory());
+    }
+    let (watched, flag) = (cx.session.watched(), cx.session.watch_flag());
+    let are_unchanged = are_unchanged(&cx.server().data, watched, flag, cx.turn.access.now());
+    let may_run_again = transaction.has_script()
+        || cx.turn.access.attempt.is_running()
+        || transaction.commands().all(|(spec, _)| can_run_again(spec));
+    if are_unchanged && !transaction.has_errors() && may_run_again {
+        return try_on_worker(cx, transaction, resolver, reply);
+    }
+    forget_watched(cx);
+    if transaction.has_errors() {
+        return Err(DISCARDED);
+    }
+    if !are_unchanged {
+        reply.null_array();
+        return Ok(());
+    }
+    if role_change::is_role_change(&transaction) {
+        return role_change::start(cx, transaction, resolver, reply);
+    }
+    check_log(cx.queue(), &transaction)?;
+    save_session(cx.session, &transaction);
+    let result = run_all(cx, &transaction, resolver, reply);
+    end_savepoint(&cx.server().notifier, cx.session, &result);
+    result
+}
+
+fn save_session(session: &mut Session, transaction: &Transaction) {
+    if transaction.commands().any(|(spec, _)| spec.subscribes || spec.changes_session()) {
+        session.set_savepoint();
+    }
+}
+
+/// Undoes the changes of the session if `EXEC` has failed.
+fn end_savepoint(notifier: &Notifier, session: &mut Session, result: &CommandResult) {
+    match result {
+        Ok(()) => session.release_savepoint(),
+        Err(_) => notifier.roll_back(session),
+    }
+}
+
+/// Runs a transaction that may miss a record or take long. Its keys stay watched until its last run.
+fn try_on_worker(
+    cx: &mut ServerContext<'_, '_>,
+    transaction: Transaction,
+    resolver: Resolver,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    if !transaction.commands().all(|(spec, _)| can_run_again(spec)) {
+        return long::start(cx, transaction, resolver, reply);
+    }
+    let result = check_log(cx.queue(), &transaction)
+        .and_then(|()| cx.as_movable_unit(|cx| run_all(cx, &transaction, resolver, reply)));
+    match result {
+        Err(CommandError::Again(Needs::OtherThread)) => {
+            return long::start(cx, transaction, resolver, reply);
+        }
+        Err(CommandError::Again(_)) => cx.session.resume_transaction(transaction),
+        _ => forget_watched(cx),
+    }
+    result
+}
+
+/// Whether a command changes neither its connection nor the server, as `HELLO` and `CONFIG SET` do.
+fn can_run_again(spec: &Spec) -> bool {
+    let has_other_effects =
+        spec.changes_session() || spec.flags.intersects(Flags::NOSCRIPT.with(Flags::ADMIN));
+    spec.is_script() || spec.special == Special::Select || !has_other_effects
+}
+
+fn may_take_long((spec, args): (&Spec, Args<'_>)) -> bool {
+    match spec.full_name {
+        "keys" | "scan" | "lcs" | "sort" | "sort_ro" => true,
+        "publish" => args[1].len() > SHORT_CHANNEL,
+        "pubsub|channels" | "pubsub|shardchannels" => args.len() > 2,
+        name if name.starts_with("function|") => true,
+        _ if spec.categories.contains(Categories::JSON) => true,
+        _ => {
+            let is_of_collection = COLLECTIONS.iter().any(|it| spec.categories.contains(*it));
+            is_of_collection && !spec.flags.contains(Flags::FAST)
+        }
+    }
+}
+
+/// Whether a transaction has a command that may take long, and cannot leave its worker once it has begun.
+fn may_take_long_once(transaction: &Transaction) -> bool {
+    !transaction.commands().all(|(spec, _)| can_run_again(spec))
+        && transaction.commands().any(may_take_long)
+}
+
+/// The class of a transaction's job.
+pub(crate) fn class_of(transaction: &Transaction) -> Class {
+    if transaction.has_script() {
+        Class::Script
+    } else if transaction.has(Flags::ADMIN) {
+        Class::Administration
+    } else {
+        Class::Long
+    }
+}
+
+/// Whether a transaction only manages users, settings and connections. It waits for no lock of keys.
+pub(crate) fn only_administers(transaction: &Transaction) -> bool {
+    transaction.commands().all(|(spec, _)| {
+        let name = spec.full_name;
+        name.starts_with("acl|")
+            || name.starts_with("config|")
+            || ["client|kill", "ping"].contains(&name)
+    }) && transaction.has(Flags::ADMIN)
+}
+
+/// Whether a transaction can run again after it has missed a record.
+pub(crate) fn is_repeatable(transaction: &Transaction) -> bool {
+    transaction.commands().all(|(spec, _)| can_run_again(spec) && !spec.writes_all_keys())
+}
+
+/// Whether a transaction changes the users or settings of a replicated server. It must hold neither
+/// a worker nor a queue then.
+fn waits_for_nodes(replicated: Option<&Replicated>, transaction: &Transaction) -> bool {
+    const CHANGES: [&str; 5] = ["config|set", "acl|setuser", "acl|deluser", "acl|load", "acl|save"];
+    replicated.is_some()
+        && transaction.commands().any(|(spec, _)| CHANGES.contains(&spec.full_name))
+        && !role_change::is_role_change(transaction)
+}
+
+/// Whether a transaction may wait for a search index, or for the commit of its definition.
+fn uses_indexes(transaction: &Transaction) -> bool {
+    transaction.commands().any(|(spec, _)| spec.categories.contains(Categories::SEARCH))
+}
+
+/// Runs all commands of a transaction.
+///
+/// # Errors
+/// Why the transaction was undone.
+fn run_all(
+    cx: &mut ServerContext<'_, '_>,
+    transaction: &Transaction,
+    resolver: Resolver,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let result = cx.atomically(reply, |cx, reply| run_each(cx, transaction, resolver, reply));
+    result.map_err(|error| match error {
+        CommandError::Again(_) | CommandError::Retry(_) => error,
+        error => aborted(&error.to_string()),
+    })
+}
+
+fn run_each(
+    cx: &mut ServerContext<'_, '_>,
+    transaction: &Transaction,
+    resolver: Resolver,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    check_keys(cx, transaction)?;
+    // Many short writes are copied like one long request, and count as in `charge_request`.
+    let mut copies = cx.server().data.charge(cx.session.sender());
+    let arguments: usize = transaction.commands().map(|(_, args)| args.len()).sum();
+    let bytes = transaction.memory() + arguments * OVERHEAD;
+    let in_change_stream = cx.server().data.change_stream().map_or(0, |_| bytes);
+    if bytes > LONG_WRITE
+        && transaction.may_write()
+        && cx.server().config.hot().clients_memory().is_none()
+        && !copies.take(bytes + in_change_stream)
+    {
+        return Err(NO_MEMORY);
+    }
+    let is_timed = transaction.has_script()
+        || cx.turn.access.thread == Thread::WorkerInMovableUnit
+            && (transaction.commands().len() > UNTIMED_COMMANDS
+                || transaction.commands().any(may_take_long));
+    let mut allowance = is_timed.then_some(Allowance::TRANSACTION);
+    // Changes of the server cannot be undone, so a kill must not come between them.
+    if transaction.has(Flags::ADMIN) {
+        cx.data().work().outlive_client();
+    }
+    let (mut may_have_changed_users, mut elements) = (false, 0);
+    reply.array(transaction.commands().len());
+    for (spec, args) in transaction.commands() {
+        if elements > MAX_ELEMENTS_ON_WORKER && cx.turn.access.thread == Thread::WorkerInMovableUnit
+        {
+            return Err(Needs::OtherThread.into());
+        }
+        if let Some(allowance) = &mut allowance {
+            cx.check_limits(allowance)?;
+        } else {
+            cx.data().work().check_client()?;
+        }
+        // The replies to reads would be dropped.
+        if spec.flags.contains(Flags::READONLY) && reply.overflows() {
+            continue;
+        }
+        let entry = resolver(args).expect("only known commands are queued");
+        let start = reply.buffer().len();
+        let result = cx.time_part(entry.0, args, |cx| {
+            // The permissions may have changed since the command was queued.
+            let permitted = match may_have_changed_users {
+                _ if cx.session.sender().is_trusted() => Ok(()),
+                true => denial::check(&cx.server().acl, cx.session, entry.0, args),
+                false => denial::check_as_admitted(cx.session, entry.0, args),
+            };
+            permitted.map_err(|denial| deny(cx, entry.0, args, denial))?;
+            cx.run_part(entry, args, reply)
+        });
+        elements += cx.turn.access.element_reads.count();
+        may_have_changed_users |=
+            spec.flags.contains(Flags::ADMIN) && spec.full_name.starts_with("acl|");
+        let Err(error) = result else { continue };
+        if is_ended_by(&error, transaction, cx.session) {
+            return Err(error);
+        }
+        let text = error.to_string();
+        cx.count_error(&text);
+        cx.server().note_error(cx.session.sender(), &error);
+        reply.buffer().truncate(start);
+        reply.error(&text);
+    }
+    Ok(())
+}
+
+/// Whether the error of a command undoes its transaction. Redis would have run such a command, so
+/// applications do not expect the others without it.
+fn is_ended_by(error: &CommandError, transaction: &Transaction, session: &Session) -> bool {
+    match error {
+        // A file or a source has acknowledged the other writes. The replay reports this error.
+        CommandError::Limit(_) => !session.sender().is_trusted() || error.is_panic(),
+        // A corrupt record must not hide the other keys from a reader.
+        CommandError::Store(_) => transaction.may_write(),
+        error => error.undoes_unit(),
+    }
+}
+
+/// Refuses a transaction if the log would refuse the writes of one of its commands now. Otherwise only
+/// part of the transaction would take effect.
+fn check_log(state: &State, transaction: &Transaction) -> CommandResult {
+    let refusal = match (transaction.has(Flags::DENYOOM), transaction.may_write()) {
+        (true, _) => state.refusal(),
+        (false, true) => state.fence(),
+        (false, false) => None,
+    };
+    refusal.map_or(Ok(()), |error| Err(aborted(&error.to_string())))
+}
+
+/// Fails before the first command if the transaction writes, and one of its keys has a corrupt record.
+fn check_keys(cx: &mut ServerContext<'_, '_>, transaction: &Transaction) -> CommandResult {
+    if !transaction.may_write() {
+        return Ok(());
+    }
+    let mut database = cx.session.database();
+    for (spec, args) in transaction.commands() {
+        if spec.special == Special::Select {
+            // A wrong number changes nothing.
+            let number = integer::parse_i64(&args[1]);
+            database =
+                number.and_then(|it| cx.server().data.databases().find(it)).unwrap_or(database);
+        }
+        let keys = spec.key_names(&args);
+        cx.data().in_database(database, |cx| cx.probe(keys))?;
+    }
+    Ok(())
+}
+
+/// The error of an `EXEC` that was itself refused. It ends the transaction.
+pub(crate) fn aborted(why: &str) -> CommandError {
+    let why = why.strip_prefix("ERR ").unwrap_or(why);
+    CommandError::new(format!("EXECABORT Transaction discarded because of: {why}"))
+}
+
+/// Ends a transaction whose `EXEC` was refused.
+pub(crate) fn abort(session: &mut Session, turn: &mut Turn<'_>) {
+    session.end_transaction();
+    turn.unwatch(session);
+    turn.access.release_queue();
+}
+
+/// Whether no watched key was written to or has expired meanwhile.
+fn are_unchanged(data: &Data, watched: &WatchedKeys, flag: &WatchFlag, now: UnixMillis) -> bool {
+    if flag.is_raised() || watched.first_end().is_some_and(|at| at <= now) {
+        return false;
+    }
+    // After a split of the shard, the old queue does not detect writes to the key.
+    let has_moved =
+        |(_, key, watched): (Database, &[u8], Watched)| data.queue_of(key) != watched.queue_id;
+    !data.has_several_queues() || !watched.iter().any(has_moved)
+}
+
+/// Records that a queued command is no longer permitted, and returns its error.
+#[cold]
+fn deny(
+    cx: &mut ServerContext<'_, '_>,
+    spec: &Spec,
+    args: Args<'_>,
+    denial: Denial,
+) -> CommandError {
+    let acl = &cx.server().acl;
+    if cx.turn.access.tally.is_new() {
+        denial::record(acl, cx.session, (spec, args), denial, LogContext::Multi);
+    }
+    // The words are those of Redis for this occasion.
+    let reason = match denial {
+        Denial::Command => "no permission to execute the command or subcommand",
+        Denial::Database => "no permission to access the database",
+        Denial::Key(_) | Denial::AllValues => "no permission to touch the specified keys",
+        Denial::Channel(_) => {
+            "no permission to access one of the channels used as arguments to the command"
+        }
+    };
+    CommandError::new(format!(
+        "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC \
+         call. This command is no longer allowed for the following reason: {reason}"
+    ))
+}
+
+pub(crate) fn forget_watched(cx: &mut ServerContext<'_, '_>) {
+    if !cx.session.watched().is_empty() {
+        cx.turn.unwatch(cx.session);
+    }
+}
+
+/// Discards the transaction and the watched keys of a session that `RESET` resets.
+pub(crate) fn abandon(cx: &mut ServerContext<'_, '_>) {
+    cx.session.end_transaction();
+    forget_watched(cx);
+}

@@ -1,0 +1,69 @@
+//! Runs a transaction with `REPLICAOF` on another thread. Redis Sentinel changes each role that way:
+//!
+//! ```text
+//!  MULTI, SLAVEOF …, CONFIG REWRITE, CLIENT KILL TYPE normal, CLIENT KILL TYPE pubsub, EXEC
+//! ```
+//!
+//! `REPLICAOF` waits for the writes of the old source, so it must hold neither a worker nor a queue.
+//! The other commands use no keys, so they need no lock.
+
+use aryavarth_acl::spec::Spec;
+use aryavarth_connections::session::Transaction;
+use aryavarth_keyspace::error::CommandResult;
+use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_resp::Reply;
+
+use super::{aborted, run_all};
+use crate::psync::replica::{Source, sentinels};
+use crate::run::detached::Detached;
+use crate::run::{Resolver, ServerContext};
+
+fn changes_role(spec: &Spec) -> bool {
+    matches!(spec.full_name, "replicaof" | "slaveof")
+}
+
+/// Whether a transaction has `REPLICAOF`, and otherwise only commands that can run beside it.
+pub(super) fn is_role_change(transaction: &Transaction) -> bool {
+    let is_companion = |spec: &Spec| {
+        spec.full_name.starts_with("config|") || matches!(spec.full_name, "client|kill" | "ping")
+    };
+    transaction.commands().any(|(spec, _)| changes_role(spec))
+        && transaction.commands().all(|(spec, _)| changes_role(spec) || is_companion(spec))
+}
+
+/// Runs the transaction while the connection waits.
+pub(super) fn start(
+    cx: &mut ServerContext<'_, '_>,
+    transaction: Transaction,
+    resolver: Resolver,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let detached = Detached::of(cx);
+    cx.offload(reply, move |server, reply| {
+        // Refuses the whole transaction if it comes from Sentinels that must not control this server.
+        let cluster = server.cluster.as_deref();
+        for source in new_sources(&transaction) {
+            sentinels::may_assign(
+                cluster,
+                (&*server.replica, &*server.primary.feed),
+                &server.config,
+                &source,
+            )
+            .map_err(aborted)?;
+        }
+        let run = |cx: &mut ServerContext<'_, '_>| {
+            cx.turn.may_change_role = true;
+            run_all(cx, &transaction, resolver, reply)
+        };
+        let (result, finished) = detached.run(server, Mode::Transaction, run);
+        result.map(|()| finished.commit_without_writes(server))
+    })
+}
+
+/// The servers that the transaction orders this one to follow.
+fn new_sources(transaction: &Transaction) -> impl Iterator<Item = Source> {
+    transaction.commands().filter(|(spec, _)| changes_role(spec)).filter_map(|(_, args)| {
+        let words = [&args[1], &args[2]].map(String::from_utf8_lossy);
+        Source::parse(&words.join(" "))
+    })
+}

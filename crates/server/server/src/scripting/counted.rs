@@ -1,0 +1,70 @@
+//! Adds up the memory of all Lua interpreters for `INFO`.
+//!
+//! An interpreter belongs to one thread, so no other thread can ask it for its size. Instead, each
+//! one updates a shared total after it has been used. The total belongs to the process rather than
+//! to a server, because the interpreters are stored in thread-local variables.
+
+use std::ops::Deref;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use aryavarth_base::containment::contain;
+use aryavarth_keyspace::error::CommandError;
+use aryavarth_lua::Interpreter;
+use aryavarth_settings::LiveConfig;
+
+/// Sizes are rounded up to this many bytes, so that most short scripts do not write to the total.
+const GRANULARITY: usize = 1024;
+
+static TOTAL: AtomicUsize = AtomicUsize::new(0);
+
+/// Returns the bytes of memory of all interpreters, each as of the end of its last script.
+pub(crate) fn interpreter_memory() -> usize {
+    TOTAL.load(Ordering::Relaxed)
+}
+
+/// An interpreter whose memory is included in [`interpreter_memory`] until it is dropped.
+pub(super) struct CountedInterpreter {
+    /// Boxed, because each script moves the interpreter out of its variable and back.
+    interpreter: Box<Interpreter>,
+    counted: usize,
+}
+
+impl CountedInterpreter {
+    pub fn new(config: &LiveConfig) -> Result<CountedInterpreter, CommandError> {
+        let limit = config.hot().script_memory_limit();
+        let interpreter = Interpreter::new(limit).map_err(CommandError::because)?;
+        Ok(CountedInterpreter { interpreter: Box::new(interpreter), counted: 0 })
+    }
+
+    /// Calls `work` with the interpreter, and then updates the total.
+    ///
+    /// # Errors
+    /// If `work` panics. The caller must then drop the interpreter.
+    pub fn run<R>(&mut self, work: impl FnOnce(&mut Interpreter) -> R) -> Result<R, CommandError> {
+        let result = contain("Lua", || work(&mut self.interpreter))?;
+        self.count(self.interpreter.memory().next_multiple_of(GRANULARITY));
+        Ok(result)
+    }
+
+    fn count(&mut self, bytes: usize) {
+        let before = std::mem::replace(&mut self.counted, bytes);
+        if bytes != before {
+            // The addition wraps around, and so subtracts if the interpreter has shrunk.
+            TOTAL.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+        }
+    }
+}
+
+impl Deref for CountedInterpreter {
+    type Target = Interpreter;
+
+    fn deref(&self) -> &Interpreter {
+        &self.interpreter
+    }
+}
+
+impl Drop for CountedInterpreter {
+    fn drop(&mut self) {
+        self.count(0);
+    }
+}

@@ -1,0 +1,234 @@
+//! The libraries of functions.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_keyspace::Sender;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_lua::{FunctionInfo, Host, Interpreter, Library, LogLevel, Random, Verdict};
+use aryavarth_os::process::thread_cpu_time;
+use aryavarth_resp::{OwnedRequest, Reply};
+use aryavarth_settings::LiveConfig;
+use aryavarth_topology::reserved::INDEX_LIBRARY;
+use aryavarth_types::catalog::{Entry, IfExists};
+
+use super::with_interpreter;
+
+/// Maximum size of a block of memory that a library allocates while it is loaded, in bytes.
+const LONGEST_BLOCK: usize = 16 << 20;
+/// The CPU time that a library may need for its loading, if workers are to load it.
+const LOADING_TIME_ON_WORKER: Duration = Duration::from_millis(2);
+
+/// Where a library comes from.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Origin {
+    Client,
+    /// A server has accepted it: it is in the store, a file, a backup or the stream of a source.
+    Stored,
+}
+
+impl Origin {
+    pub fn of(sender: Sender) -> Origin {
+        if sender.is_trusted() { Origin::Stored } else { Origin::Client }
+    }
+
+    /// The CPU time that a library may use while it is loaded. An accepted library must load again in
+    /// each thread and at each start, also on a slower machine. Waiting for a CPU does not count.
+    fn loading_time(self) -> Duration {
+        match self {
+            Origin::Client => Duration::from_millis(500),
+            Origin::Stored => Duration::from_secs(5),
+        }
+    }
+}
+
+/// A library with its functions.
+#[derive(Debug)]
+pub(crate) struct Loaded {
+    pub library: Library,
+    pub functions: Vec<FunctionInfo>,
+    /// Whether its loading takes too long for a worker.
+    pub is_slow: bool,
+}
+
+/// All libraries, by name.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Libraries {
+    loaded: BTreeMap<String, Arc<Loaded>>,
+    /// The code of stored libraries that could not be loaded, perhaps only for lack of time.
+    unloaded: BTreeMap<String, Library>,
+}
+
+impl Libraries {
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<Loaded>> {
+        self.loaded.values()
+    }
+
+    /// The library that has a function, and the number of the function in it. The case of letters
+    /// only matters if the names of several functions differ in nothing else.
+    pub fn find(&self, function: &[u8]) -> Option<(&Arc<Loaded>, usize)> {
+        self.find_by(|name| name == function)
+            .or_else(|| self.find_by(|name| name.eq_ignore_ascii_case(function)))
+    }
+
+    fn find_by(&self, is_wanted: impl Fn(&[u8]) -> bool) -> Option<(&Arc<Loaded>, usize)> {
+        self.iter().find_map(|library| {
+            let mut functions = library.functions.iter();
+            let number = functions.position(|info| is_wanted(info.name.as_bytes()))?;
+            Some((library, number))
+        })
+    }
+
+    pub fn has(&self, name: &str) -> bool {
+        self.loaded.contains_key(name)
+    }
+
+    /// Adds a library.
+    ///
+    /// # Errors
+    /// If it cannot be loaded, or a name is taken.
+    pub fn add(
+        &mut self,
+        config: &LiveConfig,
+        code: &[u8],
+        if_exists: IfExists,
+        origin: Origin,
+    ) -> CommandResult {
+        let library = Library::new(code).map_err(CommandError::because)?;
+        let name = library.name().to_owned();
+        // An RDB file would have two libraries of one name, and Redis would not load it.
+        if name.starts_with(INDEX_LIBRARY) {
+            return Err(CommandError::text("ERR the definition of an index is malformed"));
+        }
+        let old = self.loaded.remove(&name);
+        if old.is_some() && if_exists == IfExists::Refuse {
+            return Err(CommandError::because(format!("Library '{name}' already exists")));
+        }
+        let loaded = load(config, library, origin)?;
+        let is_taken =
+            |info: &&FunctionInfo| self.find_by(|name| name == info.name.as_bytes()).is_some();
+        if let Some(info) = loaded.functions.iter().find(is_taken) {
+            return Err(CommandError::because(format!("Function {} already exists", info.name)));
+        }
+        self.unloaded.remove(&name);
+        self.loaded.insert(name, Arc::new(loaded));
+        Ok(())
+    }
+
+    /// The libraries by their code.
+    pub fn by_code(&self) -> HashMap<&[u8], &Arc<Loaded>> {
+        self.iter().map(|loaded| (loaded.library.code(), loaded)).collect()
+    }
+
+    /// Adds a library of a stored catalog that was loaded for an earlier one.
+    pub fn reuse(&mut self, loaded: &Arc<Loaded>) {
+        self.loaded.insert(loaded.library.name().to_owned(), Arc::clone(loaded));
+    }
+
+    /// Removes a library. Returns whether there was one.
+    pub fn remove(&mut self, name: &str) -> bool {
+        self.loaded.remove(name).is_some() || self.unloaded.remove(name).is_some()
+    }
+
+    /// Keeps a stored library that cannot be loaded. It has no functions.
+    pub fn keep_unloaded(&mut self, code: &[u8]) {
+        if let Ok(library) = Library::new(code) {
+            self.unloaded.insert(library.name().to_owned(), library);
+        }
+    }
+
+    pub fn loaded_entries(&self) -> impl Iterator<Item = Entry> {
+        self.iter().map(|loaded| Entry::Library(loaded.library.code().to_vec()))
+    }
+
+    pub fn unloaded_entries(&self) -> impl Iterator<Item = Entry> {
+        self.unloaded.values().map(|library| Entry::Library(library.code().to_vec()))
+    }
+}
+
+fn load(config: &LiveConfig, library: Library, origin: Origin) -> Result<Loaded, CommandError> {
+    with_interpreter(config, |interpreter| {
+        let mut host = LoadingHost::new(origin);
+        let functions = interpreter.load(&library, &mut host).map_err(CommandError::because)?;
+        Ok(Loaded { functions, library, is_slow: host.has_used(LOADING_TIME_ON_WORKER) })
+    })?
+}
+
+/// Loads a library that another thread has loaded, unless this interpreter has it. The time limit
+/// of the function does not apply to that.
+pub(super) fn load_again(interpreter: &mut Interpreter, library: &Library) -> Result<(), String> {
+    if interpreter.has(library) {
+        return Ok(());
+    }
+    interpreter.load(library, &mut LoadingHost::new(Origin::Stored)).map(drop)
+}
+
+/// While a library is loaded, it can run no commands.
+struct LoadingHost {
+    limit: Duration,
+    since: Duration,
+    cpu_time_before: Duration,
+    /// Each thread loads the library, and must get the same numbers.
+    random: Random,
+}
+
+impl LoadingHost {
+    fn new(origin: Origin) -> LoadingHost {
+        LoadingHost {
+            limit: origin.loading_time(),
+            since: clock::monotonic(),
+            cpu_time_before: thread_cpu_time(),
+            random: Random::default(),
+        }
+    }
+
+    fn has_used(&self, cpu_time: Duration) -> bool {
+        // The monotonic clock is cheaper to read.
+        clock::monotonic().saturating_sub(self.since) >= cpu_time
+            && thread_cpu_time().saturating_sub(self.cpu_time_before) >= cpu_time
+    }
+}
+
+impl Host for LoadingHost {
+    fn call(&mut self, _: &OwnedRequest, reply: &mut Reply<'_>) {
+        reply.error("ERR This Redis command is not allowed from script");
+    }
+
+    fn may_run(&mut self, _: &OwnedRequest) -> Option<bool> {
+        None
+    }
+
+    fn log(&mut self, _: LogLevel, message: &str) {
+        tracing::info!(text = message, "library of functions");
+    }
+
+    fn check(&mut self) -> Verdict {
+        if self.has_used(self.limit) { Verdict::Stop } else { Verdict::Continue }
+    }
+
+    fn check_time(&mut self) -> Verdict {
+        self.check()
+    }
+
+    fn longest_block(&self) -> usize {
+        LONGEST_BLOCK
+    }
+
+    fn random(&self) -> &Random {
+        &self.random
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_of_the_thread_does_not_count_as_loading_time() {
+        let mut host = LoadingHost::new(Origin::Client);
+        host.since = host.since.saturating_sub(host.limit);
+        assert_eq!(host.check(), Verdict::Continue);
+    }
+}

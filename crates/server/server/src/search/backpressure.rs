@@ -1,0 +1,42 @@
+//! Slows the writers of keys whose index is behind, so that a search need not catch up for long.
+
+use std::time::Duration;
+
+use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_base::clock;
+use aryavarth_connections::session::Session;
+use aryavarth_indexer::Indexer;
+use aryavarth_resp::Args;
+use aryavarth_topology::Database;
+
+/// Maximum delay of a request. Clients have timeouts.
+const LONGEST_DELAY: Duration = Duration::from_secs(1);
+/// Only so many keys of a request are compared with the prefixes.
+const COMPARED_KEYS: usize = 16;
+
+/// Until when a write should wait, if at all. It has arrived at `read_at`, by the monotonic clock.
+#[cold]
+pub(crate) fn delays_until(
+    indexer: &Indexer,
+    session: &Session,
+    (spec, args): (&Spec, Args<'_>),
+    read_at: Duration,
+) -> Option<Duration> {
+    let now = clock::monotonic();
+    // The replication stream is never slowed: a primary disconnects a replica that lags.
+    if session.sender().is_trusted()
+        || session.database() != Database::FIRST
+        || now.saturating_sub(read_at) >= LONGEST_DELAY
+    {
+        return None;
+    }
+    let transaction = session.transaction().filter(|_| spec.special == Special::Exec);
+    let keys: Vec<&[u8]> = match transaction {
+        Some(queued) => {
+            let first_keys = queued.commands().take(COMPARED_KEYS);
+            first_keys.filter_map(|(spec, args)| args.get(spec.keys(&args).next()?)).collect()
+        }
+        None => spec.keys(&args).take(COMPARED_KEYS).filter_map(|at| args.get(at)).collect(),
+    };
+    Some(indexer.slows_until(&keys, now)?.min(read_at + LONGEST_DELAY))
+}

@@ -1,0 +1,132 @@
+//! Who may read an index, and who may change its definition.
+
+use std::sync::Arc;
+
+use aryavarth_acl::User;
+use aryavarth_acl::spec::flags::KeyFlags;
+use aryavarth_acl::spec::{CommandList, Spec};
+use aryavarth_indexer::Definition;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_topology::Database;
+
+use crate::catalog::Catalog;
+use crate::run::ServerContext;
+
+const OTHER_DATABASE: CommandError = CommandError::text("Cannot create index on db != 0");
+const MAY_NOT_QUERY: CommandError =
+    CommandError::text("NOPERM User does not have the required permissions to query the index");
+const MAY_NOT_CHANGE: CommandError = CommandError::text(
+    "NOPERM User must be allowed to read and write all keys of an index in order to change it",
+);
+
+/// The permissions with which a command runs.
+pub(crate) struct Permissions {
+    /// `None` if everything is allowed.
+    user: Option<Arc<User>>,
+    spec: &'static Spec,
+    commands: CommandList,
+}
+
+impl Permissions {
+    pub fn of(cx: &ServerContext<'_, '_>) -> Permissions {
+        let is_limited = !cx.session.sender().is_trusted();
+        let user = is_limited.then(|| Arc::clone(cx.session.user()));
+        Permissions { user, spec: cx.spec, commands: cx.server().acl.commands }
+    }
+
+    fn cover(&self, definition: &Definition, access: KeyFlags) -> bool {
+        let mut prefixes = definition.schema.prefixes.iter();
+        let user = self.user.as_ref();
+        user.is_none_or(|user| prefixes.all(|it| user.permits_prefix(self.spec, it, access)))
+    }
+
+    /// Fails unless the user may read all keys that an index may have.
+    pub fn check_read(&self, definition: &Definition) -> CommandResult {
+        if self.cover(definition, KeyFlags::ACCESS) { Ok(()) } else { Err(MAY_NOT_QUERY) }
+    }
+
+    /// Fails unless the user may read and write all keys that an index may have.
+    pub fn check_change(&self, definition: &Definition) -> CommandResult {
+        let needed = [KeyFlags::ACCESS, KeyFlags::DELETE];
+        if needed.into_iter().all(|access| self.cover(definition, access)) {
+            Ok(())
+        } else {
+            Err(MAY_NOT_CHANGE)
+        }
+    }
+
+    /// Applies `change`. Fails unless the user may change each index whose names or schema differ.
+    pub fn guard(
+        &self,
+        catalog: &mut Catalog,
+        change: impl FnOnce(&mut Catalog) -> CommandResult,
+    ) -> CommandResult {
+        let before = catalog.clone();
+        change(catalog)?;
+        // A duplicate name would stay hidden, and take effect when the first index is dropped.
+        let duplicates = &catalog.ambiguous_names() - &before.ambiguous_names();
+        if let Some(name) = duplicates.first().filter(|_| self.user.is_some()) {
+            let name = name.escape_ascii();
+            return Err(CommandError::because(format!(
+                "another index has the name or alias {name}"
+            )));
+        }
+        for (one, other) in [(&before, &*catalog), (catalog, &before)] {
+            for definition in one.indexes.values() {
+                let mut names = definition.aliases.iter().chain([&definition.name]);
+                if names.any(|name| other.find_index(name).is_none_or(|it| it.id != definition.id))
+                {
+                    self.check_change(definition)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// As [`guard`](Permissions::guard), for a command that brings whole entries. The user must also be
+    /// allowed to make each change by its usual command.
+    pub fn guard_entries(
+        &self,
+        catalog: &mut Catalog,
+        change: impl FnOnce(&mut Catalog) -> CommandResult,
+    ) -> CommandResult {
+        let before = catalog.indexes.clone();
+        self.guard(catalog, change)?;
+        for (one, other, of_index, of_alias) in [
+            (&catalog.indexes, &before, "ft.create", "ft.aliasadd"),
+            (&before, &catalog.indexes, "ft.dropindex", "ft.aliasdel"),
+        ] {
+            for (name, definition) in one {
+                let other = other.get(name);
+                if other.is_none_or(|it| it.id != definition.id) {
+                    self.check_command(of_index, definition)?;
+                }
+                let is_in_both =
+                    |alias: &Vec<u8>| other.is_some_and(|it| it.aliases.contains(alias));
+                if !definition.aliases.iter().all(is_in_both) {
+                    self.check_command(of_alias, definition)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check_command(&self, name: &str, definition: &Definition) -> CommandResult {
+        let spec = self.commands.find(name.as_bytes()).expect("the command exists");
+        let usual = Permissions { user: self.user.clone(), spec, commands: self.commands };
+        usual.check_change(definition).map_err(|_| {
+            let index = definition.name.escape_ascii();
+            CommandError::new(format!(
+                "NOPERM User must be allowed to run '{name}' for the index {index}"
+            ))
+        })
+    }
+}
+
+/// Fails unless the connection may search an index.
+pub(crate) fn check_access(cx: &ServerContext<'_, '_>, definition: &Definition) -> CommandResult {
+    if cx.session.database() != Database::FIRST {
+        return Err(OTHER_DATABASE);
+    }
+    Permissions::of(cx).check_read(definition)
+}

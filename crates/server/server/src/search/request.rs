@@ -1,0 +1,199 @@
+//! A command that reads an index. In a sharded cluster it asks the leaders of all shards. Each node has one
+//! index for all its replicas, and answers for the slots that the request names.
+//!
+//! ```text
+//!  FT._PART definition count word … shard …      the words are a command; a shard is `id:first-last`
+//! ```
+//!
+//! The request has the whole definition, as a node may not know of a new index yet.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_base::containment::contain;
+use aryavarth_indexer::{Call, Definition, Running, command_error};
+use aryavarth_keyspace::error::{CommandError, CommandResult, NO_MEMORY};
+use aryavarth_keyspace::handles::copies::OVERHEAD;
+use aryavarth_query::{Defaults, Expansion, Found, Host, Part, Request};
+use aryavarth_resp::{Args, Command, OwnedRequest, Reply, Value, cmd};
+use aryavarth_topology::Database;
+use aryavarth_types::catalog;
+
+use super::call::call_of;
+use crate::proxy::replay::{Duty, Leaders};
+use crate::run::ServerContext;
+use crate::server::Server;
+
+/// How long a request is repeated while shards move or have no leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+pub(crate) const MALFORMED: CommandError =
+    CommandError::text("ERR a node has sent a malformed part of a search");
+
+/// A command that reads an index.
+pub(crate) struct SearchRequest {
+    pub call: Call,
+    pub definition: Arc<Definition>,
+    /// The command, the name of the index, and the arguments.
+    pub words: OwnedRequest,
+}
+
+/// Runs `answer` on another thread.
+pub(crate) fn ask(
+    cx: &mut ServerContext<'_, '_>,
+    (definition, args): (Arc<Definition>, Args<'_>),
+    reply: &mut Reply<'_>,
+    answer: impl FnOnce(&SearchRequest, &Arc<Server>, &mut Reply<'_>) -> CommandResult + Send + 'static,
+) -> CommandResult {
+    // For the copy of the request, which waits for a thread, and for lists of its arguments.
+    let bytes = args.bytes() + args.len() * OVERHEAD;
+    if !cx.server().data.charge(cx.session.sender()).take(bytes) {
+        return Err(NO_MEMORY);
+    }
+    let memory = cx.server().data.memory().hold(bytes);
+    let search = SearchRequest {
+        call: call_of(cx, &definition)?,
+        definition,
+        words: OwnedRequest::copy(args),
+    };
+    cx.offload(reply, move |server, reply| {
+        let _memory = memory;
+        answer(&search, server, reply)
+    })
+}
+
+pub(crate) fn defaults(server: &Server) -> Defaults {
+    let config = server.config.current();
+    let most = |results: i64| usize::try_from(results).unwrap_or(usize::MAX);
+    Defaults {
+        dialect: config.search_default_dialect,
+        timeout: config.search_timeout.0.unsigned_abs(),
+        expansion: Expansion {
+            min_prefix: config.search_min_prefix,
+            max_terms: config.search_max_prefix_expansions,
+        },
+        max_search_results: most(config.search_max_search_results),
+        max_aggregate_results: most(config.search_max_aggregate_results),
+        cursor_max_idle: config.search_cursor_max_idle.0.unsigned_abs(),
+    }
+}
+
+impl SearchRequest {
+    pub fn begin<'q>(&'q self, server: &'q Server) -> Result<Running<'q>, CommandError> {
+        self.call.begin(&server.data, defaults(server).timeout)
+    }
+
+    /// Begins a search or an aggregation. Its parsed form counts as memory of the call.
+    pub fn parse<'q>(
+        &'q self,
+        words: Args<'_>,
+        server: &'q Server,
+        defaults: Defaults,
+    ) -> Result<(Request, Running<'q>), CommandError> {
+        let parse = if words.is(0, "FT.AGGREGATE") { Request::aggregate } else { Request::search };
+        // Its own timeout is known only after the parsing.
+        let has_own = words.iter().any(|word| word.eq_ignore_ascii_case(b"TIMEOUT"));
+        let running = self.call.begin(&server.data, if has_own { 0 } else { defaults.timeout })?;
+        let parse = || parse(&self.definition.schema, words.from(2), defaults, &running.host());
+        let request = contain("query", parse)?.map_err(command_error)?;
+        let running = running.with_timeout(request.timeout);
+        Ok((request, running))
+    }
+
+    pub fn find(
+        &self,
+        server: &Arc<Server>,
+        (words, request): (Args<'_>, &Request),
+        running: &Running<'_>,
+    ) -> Result<Found, CommandError> {
+        let options =
+            request.settings().map(|(name, number)| [name.to_owned(), number.to_string()]);
+        let options = options.as_flattened().iter().map(String::as_bytes);
+        let host = &running.host();
+        if server.data.is_sharded()
+            && let words = OwnedRequest::of(words.iter().chain(options))
+            && let Some(replies) = ask_shards(server, &self.definition, words.args(), host)?
+        {
+            return contain("merge of results", || {
+                let parts = replies.into_iter().map(Found::decode).collect::<Option<_>>();
+                request.merge(parts.ok_or(MALFORMED)?, host).map_err(command_error)
+            })?;
+        }
+        let indexer = &server.search;
+        running
+            .read(indexer, &self.definition, |index, host| index.search(request, Part::Whole, host))
+    }
+
+    /// The tags of `FT.TAGVALS`. For another command, the keys of the index.
+    pub fn names(
+        &self,
+        server: &Arc<Server>,
+        running: &Running<'_>,
+    ) -> Result<Vec<Vec<u8>>, CommandError> {
+        let words = self.words.args();
+        let Some(replies) = ask_shards(server, &self.definition, words, &running.host())? else {
+            return self.own_names(server, running, words, Part::Whole);
+        };
+        let names = replies.iter().flat_map(Value::elements).filter_map(Value::bytes);
+        Ok(names.collect::<BTreeSet<_>>().into_iter().map(Vec::from).collect())
+    }
+
+    pub fn own_names(
+        &self,
+        server: &Server,
+        running: &Running<'_>,
+        words: Args<'_>,
+        part: Part<'_>,
+    ) -> Result<Vec<Vec<u8>>, CommandError> {
+        let Some(field) = words.get(2).filter(|_| words.is(0, "FT.TAGVALS")) else {
+            return running.keys(&server.search, &self.definition, part);
+        };
+        running.read(&server.search, &self.definition, |index, host| index.tags(field, part, host))
+    }
+}
+
+/// Lasts while its search does.
+pub(crate) struct DuringSearch<'h>(pub &'h dyn Host);
+
+impl Duty for DuringSearch<'_> {
+    fn check(&self) -> Result<(), String> {
+        self.0.check().map_err(|error| error.to_string())
+    }
+
+    fn has_ended(&self) -> bool {
+        self.0.check().is_err()
+    }
+}
+
+/// The replies of leaders that cover each slot once. `None` unless the cluster is sharded.
+///
+/// # Errors
+/// If a shard does not answer: a part of the results would look like all.
+pub(crate) fn ask_shards(
+    server: &Arc<Server>,
+    definition: &Definition,
+    words: Args<'_>,
+    host: &dyn Host,
+) -> Result<Option<Vec<Value>>, CommandError> {
+    let Some(leaders) = Leaders::of(server, DuringSearch(host)) else { return Ok(None) };
+    let entry = catalog::encode(&[catalog::Entry::Index(definition.to_entry())]);
+    let start = cmd("FT._PART").arg(entry).number(words.len() as u64);
+    let (command, deadline) =
+        (words.iter().fold(start, Command::arg), clock::monotonic() + LEADER_TIMEOUT);
+    loop {
+        let replies = leaders.ask_each_once(&command, Database::FIRST);
+        host.check().map_err(command_error)?;
+        let replies = replies.map_err(|why| CommandError::new(format!("CLUSTERDOWN {why}")))?;
+        let failure =
+            |it: &Value| if let Value::Error(text) = it { Some(text.to_string()) } else { None };
+        let Some(text) = replies.iter().find_map(failure) else { return Ok(Some(replies)) };
+        let is_passing = ["TRYAGAIN", "CLUSTERDOWN"].iter().any(|code| text.starts_with(code));
+        if !is_passing || clock::monotonic() > deadline {
+            return Err(CommandError::new(text));
+        }
+        std::thread::sleep(RETRY_DELAY);
+    }
+}

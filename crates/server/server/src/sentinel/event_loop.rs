@@ -1,0 +1,180 @@
+//! The thread of the Sentinel port.
+//!
+//! ```text
+//!  wait ─▶ read the overview ─▶ publish what has changed ─▶ accept ─▶ a turn for each connection
+//! ```
+//!
+//! Every reply comes from an overview that was read just before. While clients are connected, the
+//! loop also wakes every [`WATCH_INTERVAL`] for their events: nothing signals the end of a lease.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_connections::net::listener::Listener;
+use aryavarth_settings::Config;
+use mio::{Events, Poll, Token, Waker};
+
+use super::connection::{Connection, NextTurn};
+use super::events::Announcer;
+use super::eviction::victim;
+use super::failover::Failovers;
+use super::overview::Overview;
+use super::queries::Queries;
+use super::session::{Environment, Session};
+use crate::server::Server;
+
+/// The longest delay of an event.
+const WATCH_INTERVAL: Duration = Duration::from_millis(20);
+/// Pause after a failed accept, for example with too many open files.
+const RESPITE: Duration = Duration::from_millis(100);
+/// Connections that a listener accepts before the others are served.
+const ACCEPTS_PER_TURN: usize = 32;
+
+/// All other tokens are ids of connections, which are never used again.
+const STOP: Token = Token(0);
+const LISTENERS: Token = Token(1);
+
+const PROTECTED: &str = "DENIED The server is in protected mode, and accepts only clients on its \
+    own machine: set `requirepass`, or `protected-mode = false` if the network is yours alone";
+
+pub struct EventLoop {
+    server: Arc<Server>,
+    poll: Poll,
+    listeners: Vec<Listener>,
+    connections: BTreeMap<Token, Connection>,
+    last_token: Token,
+    /// What needs a turn without a further event, and from when on.
+    due: BTreeMap<Token, Duration>,
+    announcer: Announcer,
+}
+
+impl EventLoop {
+    /// Also returns the waker that ends the loop.
+    pub fn new(
+        server: Arc<Server>,
+        mut listeners: Vec<Listener>,
+    ) -> io::Result<(EventLoop, Waker)> {
+        let poll = Poll::new()?;
+        let stop = Waker::new(poll.registry(), STOP)?;
+        for listener in &mut listeners {
+            listener.register(poll.registry(), LISTENERS)?;
+        }
+        let event_loop = EventLoop {
+            server,
+            poll,
+            listeners,
+            connections: BTreeMap::new(),
+            last_token: LISTENERS,
+            due: BTreeMap::new(),
+            announcer: Announcer::default(),
+        };
+        Ok((event_loop, stop))
+    }
+
+    pub fn run(mut self) {
+        let process = format!(
+            "process_id:{}\r\nrun_id:{}\r\ntcp_port:{}\r\n",
+            std::process::id(),
+            self.server.instance.run_id,
+            self.server.config.current().sentinel_port
+        );
+        let failovers = Failovers::new(Arc::clone(&self.server));
+        let mut events = Events::with_capacity(256);
+        let mut password = self.server.config.current().sentinel_password.clone();
+        while !self.due.contains_key(&STOP) {
+            match self.poll.poll(&mut events, self.timeout()) {
+                Err(error) if error.kind() != io::ErrorKind::Interrupted => {
+                    return tracing::error!(%error, "Sentinel port failed");
+                }
+                _ => self.due.extend(events.iter().map(|event| (event.token(), Duration::ZERO))),
+            }
+            let config = self.server.config.current();
+            if password != config.sentinel_password {
+                // This port has no `CLIENT KILL` to end logins that used the old password.
+                password = config.sentinel_password.clone();
+                self.connections.clear();
+            }
+            let overview = self.server.cluster.as_deref().map(Overview::of).unwrap_or_default();
+            let changes = self.announcer.advance(&overview, &config.sentinel_name);
+            if !changes.is_empty() {
+                self.connections.retain(|_, connection| connection.publish(&changes));
+            }
+            let now = clock::monotonic();
+            if self.due.get(&LISTENERS).is_some_and(|time| *time <= now) {
+                self.accept(&config, now);
+            }
+            let env = Environment {
+                queries: Queries { overview: &overview, names: &config.sentinel_name },
+                password: config.sentinel_password.reveal(),
+                failed_logins: &self.server.acl.failed_logins,
+                failovers: Some(&failovers),
+                process: &process,
+                clients: self.connections.len(),
+                now,
+            };
+            self.due.retain(|token, time| {
+                if *token <= LISTENERS || *time > now {
+                    return true;
+                }
+                let Some(connection) = self.connections.get_mut(token) else { return false };
+                match connection.take_turn(&env) {
+                    NextTurn::At(next) => {
+                        *time = next;
+                        return true;
+                    }
+                    NextTurn::OnEvent => {}
+                    NextTurn::Never => drop(self.connections.remove(token)),
+                }
+                false
+            });
+        }
+    }
+
+    /// How long the loop may wait for an event.
+    fn timeout(&self) -> Option<Duration> {
+        let due = self.due.values().min().map(|time| time.saturating_sub(clock::monotonic()));
+        let watch = (!self.connections.is_empty()).then_some(WATCH_INTERVAL);
+        due.into_iter().chain(watch).min()
+    }
+
+    fn accept(&mut self, config: &Config, now: Duration) {
+        self.due.remove(&LISTENERS);
+        let keepalive = config.tcp_keepalive.above_zero();
+        for listener in 0..self.listeners.len() {
+            for accepted in 1..=ACCEPTS_PER_TURN {
+                let (mut socket, origin) = match self.listeners[listener].accept(keepalive) {
+                    Ok(Some(connection)) => connection,
+                    Ok(None) => break,
+                    Err(error) => {
+                        tracing::debug!(%error, "Sentinel port cannot accept a connection");
+                        self.due.insert(LISTENERS, now + RESPITE);
+                        break;
+                    }
+                };
+                if accepted == ACCEPTS_PER_TURN {
+                    self.due.insert(LISTENERS, now);
+                }
+                self.last_token.0 += 1;
+                let token = self.last_token;
+                if socket.register(self.poll.registry(), token).is_err() {
+                    continue;
+                }
+                let session = Session::new(token.0 as u64, origin.address());
+                let mut connection = Connection::new(socket, session, now);
+                if !origin.is_local() && self.server.is_protected() {
+                    connection.refuse(PROTECTED);
+                }
+                if self.connections.len() >= config.sentinel_maxclients as usize
+                    && let Some(victim) = victim(&self.connections)
+                {
+                    self.connections.remove(&victim);
+                }
+                self.connections.insert(token, connection);
+                self.due.insert(token, now);
+            }
+        }
+    }
+}

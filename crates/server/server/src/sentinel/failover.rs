@@ -1,0 +1,92 @@
+//! `SENTINEL FAILOVER`: checks the permission, and hands the leadership over in a task.
+
+use std::cell::RefCell;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use aryavarth_acl::{Login, PasswordDigest};
+use aryavarth_connections::stats::Outcome;
+use aryavarth_connections::stats::event_log::Change;
+use aryavarth_node::{AdminRequest, ClusterNode, Member, tasks};
+use aryavarth_topology::{Database, NodeId};
+use tokio::time::{Instant, sleep};
+
+use crate::command::registry;
+use crate::proxy::replicated::SHARD;
+use crate::server::Server;
+
+/// How long to try: a follower may be catching up, or the meta group changing its leader.
+const TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Gets the result of a handover, or the text of its error.
+pub type Pending = OnceLock<Result<(), String>>;
+
+pub struct Failovers {
+    server: Arc<Server>,
+    newest: RefCell<Weak<Pending>>,
+}
+
+impl Failovers {
+    pub fn new(server: Arc<Server>) -> Failovers {
+        Failovers { server, newest: RefCell::default() }
+    }
+
+    /// Whether a client of the data port could move the leadership without a login.
+    pub fn are_open(&self) -> bool {
+        let login = self.server.acl.default_login();
+        login.needs_no_authentication() && may_transfer(&login)
+    }
+
+    /// The login of a user of the data port, if the user may move the leadership.
+    pub fn operator(&self, user: &[u8], password: &PasswordDigest) -> Option<Login> {
+        self.server.acl.log_in(user, password.clone()).ok().filter(may_transfer)
+    }
+
+    /// Begins a handover. `change` is its line for the log.
+    pub fn begin(&self, change: Change) -> Result<Arc<Pending>, &'static str> {
+        const NO_LEADER: &str = "NOGOODSLAVE This node knows no leader: ask another one";
+        if self.newest.borrow().upgrade().is_some_and(|it| it.get().is_none()) {
+            return Err("INPROG Failover already in progress");
+        }
+        let node = self.server.cluster.as_deref().and_then(|it| it.node.get()).ok_or(NO_LEADER)?;
+        let member = Arc::clone(node.member().ok_or(NO_LEADER)?);
+        let from = member.leader_of(SHARD).ok_or(NO_LEADER)?;
+        let pending = Arc::<Pending>::default();
+        self.newest.replace(Arc::downgrade(&pending));
+        let (server, own, result) =
+            (Arc::clone(&self.server), Arc::clone(node), Arc::clone(&pending));
+        tasks::begin(node.handle(), async move {
+            let done = hand_over(&own, &member, from).await;
+            server.diagnostics.event_log().change(&change, Outcome::from(&done));
+            result.get_or_init(|| done);
+        });
+        Ok(pending)
+    }
+}
+
+/// Returns when this node knows another leader than `from`.
+async fn hand_over(node: &ClusterNode, member: &Member, from: NodeId) -> Result<(), String> {
+    let (until, mut answer) = (Instant::now() + TIMEOUT, None);
+    while member.leader_of(SHARD).is_none_or(|leader| leader == from) {
+        match answer {
+            Some(Ok(())) if Instant::now() >= until => break,
+            Some(Err(why)) if Instant::now() >= until => {
+                return Err(format!("NOGOODSLAVE No suitable replica to promote: {why}"));
+            }
+            Some(Ok(())) => {}
+            Some(Err(_)) | None => {
+                let request = AdminRequest::Failover { shard: SHARD.0, from: from.0 };
+                answer = Some(node.send_admin_request(request).await);
+            }
+        }
+        sleep(RETRY_DELAY).await;
+    }
+    Ok(())
+}
+
+fn may_transfer(login: &Login) -> bool {
+    registry::all().filter(|command| command.full_name == "cluster|transfer").any(|command| {
+        login.last_seen().permits(command, &["cluster", "transfer"][..], Database::FIRST).is_ok()
+    })
+}

@@ -1,0 +1,129 @@
+//! The leader and the other nodes, as this node knows them, in the terms of Sentinel.
+//!
+//! # Invariants
+//! - The master is up only if this node holds the lease, or follows a leader that sends heartbeats
+//!   while a majority is reachable. Otherwise the last known leader is listed as down.
+
+use aryavarth_node::{Authority, ClusterView, Clustered, SentinelAddresses};
+use aryavarth_topology::{
+    Address, META_GROUP, Node, NodeId, NodeName, NodeState, Reachability, ShardId,
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Health {
+    Up,
+    Down,
+}
+
+/// The data port or the Sentinel port of a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Instance {
+    pub id: NodeName,
+    pub address: Address,
+    pub health: Health,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Overview {
+    /// `None` until this node belongs to a cluster.
+    pub myself: Option<NodeName>,
+    /// The last known leader.
+    pub master: Option<Instance>,
+    /// All other nodes.
+    pub replicas: Vec<Instance>,
+    /// The Sentinel ports of all nodes but this one.
+    pub sentinels: Vec<Instance>,
+    /// The number of nodes that vote on the leader, and how many of them answer.
+    pub voters: usize,
+    pub reachable_voters: usize,
+    /// The newest term that this node knows; 0 if it has no replica.
+    pub term: u64,
+}
+
+impl Overview {
+    pub fn of(cluster: &Clustered) -> Overview {
+        let view = cluster.views.newest();
+        // A replicated server has one shard.
+        let shard = view.topology.as_ref().and_then(|topology| topology.shards().shards().next());
+        let Some(shard) = shard else { return Overview::default() };
+        let local = cluster.shards.of(shard);
+        let term = local.group().map_or(0, |group| group.leadership().borrow().term.0);
+        let overview = Overview::of_view(&view, &cluster.views.sentinels, shard, local.authority());
+        Overview { term, ..overview.unwrap_or_default() }
+    }
+
+    pub(super) fn of_view(
+        view: &ClusterView,
+        sentinels: &SentinelAddresses,
+        shard: ShardId,
+        authority: Authority,
+    ) -> Option<Overview> {
+        let (topology, myself) = (view.topology.as_deref()?, view.myself?);
+        let instance = |node: &Node, address: Address| Instance {
+            id: NodeName::of(topology.cluster(), node.id),
+            address,
+            health: if is_reachable(view, node.id) { Health::Up } else { Health::Down },
+        };
+        let leader = current_leader(view, shard, authority);
+        let last_leader = leader.or(view.leaders.get(&shard).copied());
+        let master = last_leader.and_then(|node| topology.node(node)).map(|node| Instance {
+            health: if leader.is_some() { Health::Up } else { Health::Down },
+            ..instance(node, node.client.clone())
+        });
+        let members = || {
+            let is_member =
+                |node: &&Node| !matches!(node.state, NodeState::Joining | NodeState::Gone);
+            topology.nodes().filter(is_member)
+        };
+        let replicas = members().filter(|node| Some(node.id) != last_leader);
+        let others = members().filter(|node| node.id != myself);
+        let voters = &topology.replicas(shard)?.voters;
+        Some(Overview {
+            myself: Some(NodeName::of(topology.cluster(), myself)),
+            master,
+            replicas: replicas.map(|node| instance(node, node.client.clone())).collect(),
+            sentinels: others
+                .filter_map(|node| Some(instance(node, sentinels.of(node.id)?)))
+                .collect(),
+            voters: voters.len(),
+            reachable_voters: voters.iter().filter(|node| is_reachable(view, **node)).count(),
+            term: 0,
+        })
+    }
+
+    /// The address to which clients may be sent.
+    pub fn leader(&self) -> Option<&Address> {
+        let master = self.master.as_ref().filter(|master| master.health == Health::Up);
+        master.map(|master| &master.address)
+    }
+
+    /// The number of votes that elect a leader.
+    pub fn quorum(&self) -> usize {
+        self.voters / 2 + 1
+    }
+}
+
+/// The leader, unless this node has a reason to doubt that it still leads.
+fn current_leader(view: &ClusterView, shard: ShardId, authority: Authority) -> Option<NodeId> {
+    let myself = view.myself?;
+    // The leader of the newest term that this node has learned of, also from other nodes.
+    let newest = view.leaders.get(&shard).copied();
+    let is_out = view.outages.contains_key(&shard);
+    let leader = match authority {
+        Authority::Leads(_) => return Some(myself),
+        Authority::Unsure => return None,
+        Authority::Elsewhere(leader) => {
+            // Only voters of the meta group receive heartbeats. Other nodes need the summary to
+            // learn that they are cut off. Voters ignore it: it reports a new leader late.
+            let meta = view.topology.as_deref()?.replicas(META_GROUP)?;
+            newest.filter(|newest| *newest == leader && (meta.voters.contains(&myself) || !is_out))
+        }
+        Authority::Absent => newest.filter(|newest| *newest != myself && !is_out),
+    };
+    leader.filter(|leader| is_reachable(view, *leader) && view.may_be_led(shard))
+}
+
+fn is_reachable(view: &ClusterView, node: NodeId) -> bool {
+    Some(node) == view.myself
+        || view.nodes.get(&node).is_none_or(|it| *it == Reachability::Reachable)
+}

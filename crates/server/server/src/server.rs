@@ -1,0 +1,365 @@
+//! `Server`: the state of each feature, in one place. `startup` starts and stops it.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `build` | creates the state |
+//! | `catalog` | the catalog for workers; the cursors of its indexes |
+//! | `data_host` | what the server does for its data |
+//! | `instance` | the facts of this run |
+//! | `leave` | removes what a session leaves behind |
+//! | `publish` | messages for clients, also for those of other nodes |
+//! | `users`, `reconfigure` | loads users; applies changes of settings |
+
+pub(crate) mod build;
+mod catalog;
+pub(crate) mod data_host;
+pub(crate) mod instance;
+mod leave;
+mod publish;
+pub(crate) mod reconfigure;
+pub(crate) mod users;
+
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+
+use aryavarth::Durability;
+use aryavarth_acl::AclStore;
+use aryavarth_connections::clients::{Clients, ConnectionEvent, Origin};
+use aryavarth_connections::net::Workers;
+use aryavarth_connections::notify::Notifier;
+use aryavarth_connections::session::Session;
+use aryavarth_connections::stats::Stats;
+use aryavarth_connections::stats::diagnostics::Diagnostics;
+use aryavarth_connections::tls::Tls;
+use aryavarth_indexer::Indexer;
+use aryavarth_keyspace::error::{CommandError, READ_ONLY_REPLICA};
+use aryavarth_keyspace::{Data, Sender};
+use aryavarth_node::{Clustered, NodeError};
+use aryavarth_os::logging::Logging;
+use aryavarth_os::service_manager::{Progress, notify};
+use aryavarth_os::signals::Signal;
+use aryavarth_replication::Watchdog;
+use aryavarth_resp::{Caller, Limits};
+use aryavarth_settings::{LiveConfig, Switch};
+use aryavarth_write_path::metrics::LogMetrics;
+use aryavarth_write_path::{Committer, DurabilityPolicy, SyncQueue};
+
+use self::instance::Instance;
+use crate::backup::state::BackupProgress;
+use crate::catalog::CatalogStore;
+use crate::cluster_wide::SharedState;
+use crate::consumers::Consumers;
+use crate::jobs::Jobs;
+use crate::loading::Loading;
+use crate::memory_report::PeakMemory;
+use crate::proxy::relay::Relay;
+use crate::proxy::replicated::{Followed, Replicated};
+use crate::proxy::watch::ParkedWatches;
+use crate::psync::primary::state::Primary;
+use crate::psync::replica::state::{LinkState, Replica};
+use crate::rdb_files::state::Checkpoints;
+use crate::scripting::Scripting;
+use crate::shutdown_clients::ShutdownClients;
+use crate::stop;
+use crate::transient::{Place, Transience, TransientDisk};
+
+/// How writes reach the disk. A node of a cluster uses only the metrics.
+pub struct LogState {
+    pub durability: Arc<DurabilityPolicy>,
+    /// Batches that wait for a sync.
+    pub sync_queue: Arc<SyncQueue>,
+    /// Set once the committer's thread has started.
+    pub committer: OnceLock<Arc<Committer>>,
+    pub metrics: Arc<LogMetrics>,
+}
+
+/// A running server.
+pub struct Server {
+    pub config: Arc<LiveConfig>,
+    /// The keys.
+    pub data: Arc<Data>,
+    pub log: LogState,
+    pub(crate) transience: Transience,
+    pub instance: Instance,
+    /// `None` for a single server.
+    pub cluster: Option<Arc<Clustered>>,
+    /// Set if the cluster is a replicated server.
+    pub(crate) replicated: Option<Replicated>,
+    pub acl: AclStore,
+    /// Cluster-wide settings and users.
+    pub(crate) shared: SharedState,
+    pub clients: Clients,
+    pub stats: Stats,
+    pub(crate) peak_memory: PeakMemory,
+    pub diagnostics: Diagnostics,
+    /// Sends clients messages without a request.
+    pub notifier: Arc<Notifier>,
+    /// Sends messages to other nodes.
+    pub(crate) relay: Arc<Relay>,
+    pub(crate) parked_watches: ParkedWatches,
+    /// Threads for long work.
+    pub jobs: Jobs,
+    pub scripting: Scripting,
+    pub(crate) catalog: CatalogStore,
+    pub search: Indexer,
+    /// The TLS configuration of new connections.
+    pub tls: Tls,
+    /// Set if `CONFIG SET log-level` may change the log of this process.
+    pub(crate) logging: OnceLock<Logging>,
+    /// Set while the data of a Redis is loaded.
+    pub loading: Arc<Loading>,
+    /// The Redis that this server follows.
+    pub(crate) replica: Arc<Replica>,
+    /// The replicas that follow this server.
+    pub(crate) primary: Primary,
+    pub(crate) backups: BackupProgress,
+    pub(crate) consumers: Consumers,
+    /// Checkpoints by `SAVE` and `BGSAVE`.
+    pub checkpoints: Checkpoints,
+    pub(crate) shutdown_clients: ShutdownClients,
+    pub workers: Arc<Workers>,
+    /// Decides whether the threads and the disk complete their work.
+    pub(crate) watchdog: Arc<Watchdog>,
+    /// Why the server stops, unless a client or a signal asked for it.
+    shutdown_reason: OnceLock<NodeError>,
+}
+
+impl std::fmt::Debug for Server {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Server").field("run_id", &self.instance.run_id).finish_non_exhaustive()
+    }
+}
+
+impl Server {
+    /// Starts a graceful shutdown.
+    pub fn shutdown(&self) {
+        self.data.request_shutdown();
+    }
+
+    /// As [`shutdown`](Server::shutdown), but a node first serves on while other nodes catch up.
+    pub fn shutdown_when_safe(&self) {
+        let Some(cluster) = &self.cluster else { return self.shutdown() };
+        let data = Arc::clone(&self.data);
+        cluster.stop_when_safe(move || data.request_shutdown());
+    }
+
+    /// Starts a shutdown because the node cannot go on.
+    pub fn shutdown_because(&self, why: NodeError) {
+        // Several groups of a node may report the same reason.
+        if let Err(_known) = self.shutdown_reason.set(why) {
+            return;
+        }
+        if let Some(why) = self.shutdown_reason() {
+            tracing::error!(%why, "node must stop");
+        }
+        self.shutdown();
+    }
+
+    pub fn shutdown_reason(&self) -> Option<&NodeError> {
+        self.shutdown_reason.get()
+    }
+
+    /// Number of requests to stop after which the server has gone on.
+    pub fn aborted_shutdowns(&self) -> u64 {
+        self.primary.farewell.aborted()
+    }
+
+    pub fn handle_signal(self: &Arc<Server>, signal: Signal) {
+        let config = self.config.current();
+        match signal {
+            Signal::Interrupt => stop::after_signal(self, config.shutdown_on_sigint.clone()),
+            Signal::Terminate => stop::after_signal(self, config.shutdown_on_sigterm.clone()),
+            Signal::Reload => self.reload(),
+        }
+    }
+
+    /// Lets `CONFIG SET log-level` change the level of this log.
+    pub fn set_logging(&self, logging: Logging) {
+        logging.set_level(self.config.current().log_level);
+        // Only the first one is kept.
+        let _ = self.logging.set(logging);
+    }
+    /// Reloads certificates, the cluster secret and users. Invalid files change nothing.
+    fn reload(&self) {
+        notify(Progress::Reloading);
+        self.tls.reload(&self.config.current());
+        if let Some(node) = self.cluster.as_ref().and_then(|cluster| cluster.node.get())
+            && let Some(path) = &self.config.current().cluster_secret_file
+        {
+            node.options().reload_secret(path);
+        }
+        if let Some(path) = &self.config.current().aclfile {
+            match self.reload_users() {
+                Ok(()) => tracing::info!(file = %path.display(), "users reloaded"),
+                Err(error) => {
+                    tracing::error!(%error, "users not reloaded: the old ones stay in use")
+                }
+            }
+        }
+        notify(Progress::Ready);
+    }
+
+    /// What an acknowledged write survives, in words for operators.
+    pub fn durability_text(&self) -> String {
+        if self.cluster.is_some() {
+            return "always: an OK is on the disks of a majority".to_owned();
+        }
+        if let Some(disk) = self.transience.disk() {
+            return format!("none: nothing is kept after the end; values are in {}", disk.place());
+        }
+        match self.log.durability.get() {
+            Durability::Always => "always: an OK is on the disk".to_owned(),
+            Durability::Interval(interval) => {
+                format!("interval: a power cut loses at most {interval:?}")
+            }
+            Durability::Os => "os: a power cut loses what the system had not written".to_owned(),
+        }
+    }
+
+    /// A directory on the volume of the store, for temporary files.
+    pub(crate) fn spool_directory(&self) -> PathBuf {
+        match self.transience.disk().map(TransientDisk::place) {
+            Some(Place::Volume(directory)) => directory.clone(),
+            Some(Place::Memory) => PathBuf::from("/dev/shm"),
+            None => self.config.current().dir.clone(),
+        }
+    }
+
+    /// What has become of the data after a shutdown, in words for operators.
+    pub fn farewell(&self) -> &'static str {
+        if self.transience.is_active() { "no store is kept" } else { "all data is on disk" }
+    }
+
+    /// Whether writes are refused because of `min-replicas-to-write`. The other voters of a replicated
+    /// server always count: no write is acknowledged without a majority.
+    #[inline]
+    pub(crate) fn lacks_replicas(&self) -> bool {
+        let missing = self.primary.feed.missing_replicas();
+        missing > 0 && missing > self.replicated.as_ref().map_or(0, Replicated::other_voters)
+    }
+
+    /// Whether `replica-serve-stale-data no` keeps this sender from the data.
+    #[inline]
+    pub(crate) fn hides_stale_data(&self, sender: Sender) -> bool {
+        self.replica.refuses_writes()
+            && !self.config.hot().serves_stale_data()
+            && !sender.is_trusted()
+            && self.lacks_link()
+    }
+
+    /// In a cluster, only one node has the link. The followers of a replicated server ask that node.
+    #[cold]
+    fn lacks_link(&self) -> bool {
+        let following = self.replica.following();
+        following.map_or(self.data.is_sharded(), |it| it.link() != LinkState::Connected)
+    }
+
+    /// Whether the node of a cluster has not started yet. Clients are answered `-LOADING` until then.
+    pub fn is_starting(&self) -> bool {
+        self.cluster.as_deref().is_some_and(Clustered::is_starting)
+    }
+
+    // --- who may come in ---
+
+    /// Checks whether a new connection is accepted.
+    ///
+    /// # Errors
+    /// The error reply to send before closing the connection.
+    pub fn admit(&self, origin: &Origin) -> std::result::Result<(), String> {
+        self.clients.note(ConnectionEvent::Accepted);
+        if self.clients.count() >= self.config.hot().max_clients() {
+            self.clients.note(ConnectionEvent::Refused);
+            return Err("ERR max number of clients reached".to_owned());
+        }
+        if !origin.is_local() && self.is_protected() {
+            self.clients.note(ConnectionEvent::Refused);
+            return Err(
+                "DENIED Aryavarth takes no connections from other machines as long as its \
+                        default user needs no password. Set one (`requirepass`, or users in \
+                        `aclfile`), or set `protected-mode = false` if the network is yours alone."
+                    .to_owned(),
+            );
+        }
+        Ok(())
+    }
+
+    /// Whether connections from other machines are refused.
+    pub fn is_protected(&self) -> bool {
+        self.config.current().protected_mode == Switch::Yes
+            && self.acl.default_login().needs_no_authentication()
+    }
+
+    /// The size limits for requests of a session.
+    pub fn request_limits(&self, session: &Session) -> Limits {
+        if session.needs_login() {
+            return Limits::UNAUTHENTICATED;
+        }
+        if session.sender().is_trusted() {
+            return Limits::REPLAYED;
+        }
+        let hot = self.config.hot();
+        Limits {
+            arguments: hot.max_arguments(),
+            bulk: hot.max_argument_length(),
+            inline: hot.max_inline_length(),
+            caller: Caller::Known,
+        }
+    }
+
+    /// Resets the counters: `CONFIG RESETSTAT`.
+    pub fn reset_stats(&self) {
+        self.collect_peer_traffic();
+        self.stats.reset(self.data.store_stats().expired_keys);
+        self.clients.reset_totals();
+        self.acl.log().reset_totals();
+        self.data.reset_eviction_stats();
+        self.primary.syncs.reset();
+    }
+
+    /// Adds the bytes that Raft has sent and received since the previous call to the statistics.
+    pub(crate) fn collect_peer_traffic(&self) {
+        if let Some(member) = self.cluster.as_deref().and_then(Clustered::member) {
+            let traffic = member.take_traffic();
+            self.stats.replication().add_received(traffic.received);
+            self.stats.replication().add_sent(traffic.sent);
+        }
+    }
+
+    /// Returns the leader of a replicated server if `ROLE`, `INFO` and `HELLO` report to this client that its node follows one.
+    ///
+    /// At `forward-port` every node reports `master`, because some clients send no writes to a replica and a load balancer
+    /// may give them any node. While the whole server follows a Redis, it refuses writes, and reports the true roles.
+    pub(crate) fn reported_leader(&self, session: &Session) -> Option<Followed> {
+        let replicated = self.replicated.as_ref()?;
+        let is_master =
+            session.client().flags().is_at_forward_port() && !self.replica.refuses_writes();
+        if is_master { None } else { replicated.followed(session) }
+    }
+
+    // --- who may write ---
+
+    /// Called for each error reply. The offset of a replica must not pass a command that has failed.
+    #[cold]
+    pub(crate) fn note_error(&self, sender: Sender, error: &CommandError) {
+        if sender == Sender::Server {
+            self.stats.replication().add_failed_command();
+            self.replica.ledger.note_error(&self.config, &error.to_string());
+        }
+    }
+
+    /// Checks whether a session may write. The writes of a source or a restore come from this server or another node.
+    ///
+    /// # Errors
+    /// If the server is a replica, or its data is being replaced.
+    #[inline]
+    pub(crate) fn check_writable(&self, sender: Sender) -> std::result::Result<(), CommandError> {
+        match (self.replica.refuses_writes(), self.loading.is_replacing()) {
+            (false, false) => Ok(()),
+            _ if sender.is_trusted() => self.replica.ledger.check_writable(),
+            (true, _) => Err(READ_ONLY_REPLICA),
+            (false, true) => Err(CommandError::text(
+                "READONLY The data is being replaced by a restore; nothing was written",
+            )),
+        }
+    }
+}

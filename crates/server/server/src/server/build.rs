@@ -1,0 +1,188 @@
+//! Creates the state of a server.
+
+use std::sync::{Arc, OnceLock};
+
+use aryavarth::KvStore;
+use aryavarth_acl::AclStore;
+use aryavarth_acl::spec::CommandList;
+use aryavarth_connections::clients::Clients;
+use aryavarth_connections::notify::Notifier;
+use aryavarth_connections::stats::Stats;
+use aryavarth_connections::stats::diagnostics::Diagnostics;
+use aryavarth_connections::tls::Tls;
+use aryavarth_indexer::Indexer;
+use aryavarth_keyspace::Data;
+use aryavarth_keyspace::changes::ChangeStream;
+use aryavarth_keyspace::databases::Databases;
+use aryavarth_keyspace::memory::ClientMemory;
+use aryavarth_node::Clustered;
+use aryavarth_os::process;
+use aryavarth_replication::Watchdog;
+use aryavarth_settings::{Config, LiveConfig, Sources, Switch};
+use aryavarth_topology::Mode;
+use aryavarth_write_path::metrics::LogMetrics;
+use aryavarth_write_path::{DurabilityPolicy, Observed, Recorder, Stamper, SyncQueue, WriteQueues};
+
+use super::data_host::DataHost;
+use super::instance::Instance;
+use super::{LogState, Server, users};
+use crate::backup::state::BackupProgress;
+use crate::catalog::CatalogStore;
+use crate::cluster_wide::SharedState;
+use crate::consumers::Consumers;
+use crate::error::{Error, Result};
+use crate::jobs::Jobs;
+use crate::loading::Loading;
+use crate::proxy::replicated::Replicated;
+use crate::psync::primary::feed::Feed;
+use crate::psync::primary::state::Primary;
+use crate::psync::replica::state::Replica;
+use crate::rdb_files::state::Checkpoints;
+use crate::scripting::Scripting;
+
+/// Most workers when their number is left to the server.
+const MAX_WORKERS: usize = 8;
+
+/// The parts that differ between a single server and a node of a cluster.
+pub(crate) struct Parts {
+    pub store: KvStore,
+    pub write_queues: WriteQueues,
+    pub cluster: Option<Clustered>,
+    pub durability: Arc<DurabilityPolicy>,
+    pub sync_queue: Arc<SyncQueue>,
+    pub log_metrics: Arc<LogMetrics>,
+}
+
+/// Creates a server without threads. `commands` are all commands.
+///
+/// # Errors
+/// If the users of the settings are invalid, there are no random numbers, or the store cannot
+/// create the databases.
+pub(crate) fn build(
+    parts: Parts,
+    commands: CommandList,
+    config: Config,
+    sources: &Sources,
+    tls: Tls,
+) -> Result<Arc<Server>> {
+    let acl = AclStore::new(commands);
+    acl.set_channels_of_new_users(config.acl_pubsub_default);
+    users::load(&acl, &config)?;
+    acl.log().set_capacity(config.acllog_max_len as usize);
+    let users_at_start = acl.generation();
+    let Parts { store, write_queues, cluster, durability, sync_queue, log_metrics } = parts;
+    let databases = Arc::new(match cluster {
+        Some(_) => Databases::open_in_cluster(&store, config.databases)?,
+        None => Databases::open(&store, config.databases)?,
+    });
+    let (loading, observed) = (Arc::<Loading>::default(), write_queues.observed());
+    let changes = open_changes(&store, &databases, &config, observed, &loading)?;
+    let replicated =
+        cluster.as_ref().filter(|_| config.mode() == Mode::Replicated).map(Replicated::new);
+    let (run_id, search) = (random_id()?, Indexer::new(&store));
+    let feed = Feed::new(store.clone(), Arc::clone(&databases), observed, run_id.clone());
+    let (shared, stats) =
+        (SharedState::new(&config), Stats::new(worker_count(&config), commands.count()));
+    let (config, cluster) = (Arc::new(LiveConfig::new(config, sources)), cluster.map(Arc::new));
+    let data = aryavarth_keyspace::Parts {
+        config: Arc::clone(&config),
+        store,
+        databases,
+        write_queues,
+        cluster: cluster.clone(),
+        memory: Arc::new(ClientMemory::new(process::usable_memory())),
+        changes,
+    };
+    let (workers, replica) = (Arc::default(), Arc::<Replica>::default());
+    data.write_queues.observed().set_stamper(Arc::clone(&replica.ledger) as Arc<dyn Stamper>);
+    let notifier = Notifier::new(&data, Arc::clone(&workers));
+    notifier.set_events(config.current().notify_keyspace_events);
+    let host = DataHost {
+        notifier: Arc::clone(&notifier),
+        workers: Arc::clone(&workers),
+        loading: Arc::clone(&loading),
+        replica: Arc::clone(&replica),
+        cluster: cluster.clone(),
+    };
+    let watchdog = match &cluster {
+        Some(cluster) => Watchdog::for_node(cluster.timing),
+        None => Watchdog::for_standalone_server(),
+    };
+    let server = Arc::new(Server {
+        data: Arc::new(Data::new(data, host)),
+        log: LogState { durability, sync_queue, committer: OnceLock::new(), metrics: log_metrics },
+        transience: Default::default(),
+        instance: Instance::new(run_id, users_at_start),
+        diagnostics: Diagnostics::new(Arc::clone(&config), commands),
+        config,
+        cluster,
+        replicated,
+        acl,
+        shared,
+        clients: Clients::default(),
+        stats,
+        peak_memory: Default::default(),
+        notifier,
+        relay: Arc::default(),
+        parked_watches: Default::default(),
+        jobs: Jobs::default(),
+        scripting: Scripting::default(),
+        catalog: CatalogStore::default(),
+        search,
+        tls,
+        logging: OnceLock::new(),
+        loading,
+        replica,
+        primary: Primary::new(feed),
+        backups: BackupProgress::default(),
+        consumers: Consumers::default(),
+        checkpoints: Checkpoints::new(),
+        shutdown_clients: Default::default(),
+        workers,
+        watchdog: Arc::new(watchdog),
+        shutdown_reason: OnceLock::new(),
+    });
+    server.configure_feed(&server.config.current());
+    Ok(server)
+}
+
+/// Lets the change stream see each batch, if the store has one or needs one.
+fn open_changes(
+    store: &KvStore,
+    databases: &Arc<Databases>,
+    config: &Config,
+    observed: &Observed,
+    loading: &Loading,
+) -> Result<Option<Arc<ChangeStream>>> {
+    let keep = config.changes_kept().unwrap_or_default();
+    // Each node of a cluster needs the keyspace, as another node may record changes.
+    if keep.is_zero() && config.cluster == Switch::No && !ChangeStream::exists_in(store) {
+        return Ok(None);
+    }
+    let stream =
+        Arc::new(ChangeStream::open(store, databases, keep, loading.flag(), &random_id()?)?);
+    observed.set_recorder(Arc::clone(&stream) as Arc<dyn Recorder>);
+    if stream.is_on() {
+        observed.begin_recording();
+    }
+    Ok(Some(stream))
+}
+
+pub(crate) fn worker_count(config: &Config) -> usize {
+    match config.io_threads {
+        // Half of the cores: the other half has clients, the committer and compaction to run.
+        0 => std::thread::available_parallelism().map_or(1, |n| n.get() / 2).clamp(1, MAX_WORKERS),
+        number => number as usize,
+    }
+}
+
+/// 40 random hexadecimal digits.
+pub(crate) fn random_id() -> Result<String> {
+    let mut bytes = [0; 20];
+    let refused = |error: getrandom::Error| Error::Io {
+        operation: "get random numbers",
+        source: std::io::Error::other(error),
+    };
+    getrandom::fill(&mut bytes).map_err(refused)?;
+    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+}

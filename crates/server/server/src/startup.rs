@@ -1,0 +1,609 @@
+//! Start and graceful shutdown of a server.
+//!
+//! ```text
+//!  start: settings ─▶ store ─▶ users ─▶ listeners ─▶ workers, committer, jobs, admin ─▶ ready
+//!  end:   no new connections ─▶ replies sent ─▶ writes committed ─▶ checkpoint ─▶ RDB file ─▶ store closed
+//! ```
+
+pub(crate) mod clustered;
+pub(crate) mod drain;
+
+use std::io::IsTerminal;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use aryavarth::disk::{Disk, OsDisk};
+use aryavarth::{Durability, KvStore, Timekeeper};
+use aryavarth_connections::net::Message;
+use aryavarth_connections::net::listener::{Encryption, Listener};
+use aryavarth_connections::tls::{self, Tls};
+use aryavarth_keyspace::{eviction, sweep};
+use aryavarth_node::{
+    ClusterOptions, DataDir, NodeError, Start, open_or_replace, refuse_directory_of_node, runtime,
+};
+use aryavarth_os::process;
+use aryavarth_os::service_manager::{Progress, notify};
+use aryavarth_settings::{Config, LogFormat, Place, RedisOptions, Sources, Switch};
+use aryavarth_topology::{Mode, Sharding};
+use aryavarth_write_path::metrics::LogMetrics;
+use aryavarth_write_path::{DurabilityPolicy, LocalLog, Log, Routing, SyncQueue, WriteQueues};
+
+use self::clustered::NodeBuilder;
+use crate::admin::Admin;
+use crate::cluster_wide::start::{admit_clients, hold_clients};
+use crate::command::registry;
+use crate::error::{Error, Result};
+use crate::memory_files::Storage;
+use crate::monitor::{self, Periodic};
+use crate::psync::position::Position;
+use crate::psync::primary::succession;
+use crate::psync::replica;
+use crate::rdb_files::{self, Found, LoadError, divergence, own_files, schedule, transient};
+use crate::sentinel::Sentinel;
+use crate::server::Server;
+use crate::server::build::{Parts, build, worker_count};
+use crate::transient::TransientDisk;
+use crate::worker::{self, Worker, prepare_workers};
+use crate::{backup, consumers, memory_budget, memory_report, replacement, resources};
+
+/// The outcome of a load. An error comes with the files for which a store was created.
+type Loaded = std::result::Result<(), (LoadError, Option<Found>)>;
+
+pub struct Running {
+    server: Arc<Server>,
+    workers: Vec<JoinHandle<()>>,
+    committer: JoinHandle<()>,
+    queue: Arc<SyncQueue>,
+    jobs: Vec<JoinHandle<()>>,
+    admin: Option<Admin>,
+    sentinel: Option<Sentinel>,
+    /// Loads the data of a Redis.
+    load: Option<JoinHandle<Loaded>>,
+    /// Runs until the end of the shutdown, during which the service manager may still expect keep-alives.
+    _monitor: Option<Periodic>,
+    disk_probe: Option<Periodic>,
+}
+
+impl Running {
+    pub fn server(&self) -> &Arc<Server> {
+        &self.server
+    }
+
+    /// The address of the admin endpoint, if there is one.
+    pub fn admin_address(&self) -> Option<SocketAddr> {
+        self.admin.as_ref().map(Admin::address)
+    }
+
+    /// Notifies the service manager that the server is ready.
+    pub fn announce(&self) {
+        notify(Progress::Ready);
+    }
+
+    /// Waits until the server is asked to stop. Then sends the remaining replies, commits all
+    /// writes, writes a checkpoint and closes the store.
+    ///
+    /// # Errors
+    /// [`Error::Store`] if the last writes may not be durable.
+    pub fn wait(self) -> Result<()> {
+        let _waiting_clients = self.server.shutdown_clients.hold();
+        self.server.data.shutdown().wait();
+        notify(Progress::Stopping);
+        tracing::info!("stopping: finishing accepted requests");
+        self.server.replica.stop();
+        let node = self.server.cluster.as_deref().and_then(|cluster| cluster.node.get());
+        if let Some(node) = node {
+            node.transfer_leaderships();
+            drain::await_client_migration(self.server.cluster.as_deref(), &self.server.stats);
+        }
+        self.server.watchdog.stop();
+        drop(self.disk_probe);
+        // Its subscribers have learned of the new leader by now.
+        drop(self.sentinel);
+        self.server.data.begin_closing();
+        self.server.jobs.refuse_all_waiting();
+        drain::recall_forwarded(&self.server.data);
+        for worker in self.server.workers.all() {
+            worker.send(Message::Stop);
+        }
+        for worker in self.workers {
+            worker.join().expect("workers do not panic");
+        }
+        self.server.primary.rewrites.await_end();
+        if let Some(upkeep) = self.server.primary.upkeep.lock().take() {
+            upkeep.join().expect("the thread does not panic");
+        }
+        let pool_threads = self.server.jobs.stop();
+        for job in self.jobs.into_iter().chain(pool_threads) {
+            job.join().expect("jobs do not panic");
+        }
+        self.server.data.propose_all();
+        succession::at_shutdown(&self.server);
+        self.queue.stop();
+        self.committer.join().expect("the committer does not panic");
+        if let Some(node) = node {
+            drain::await_last_replies(
+                self.server.cluster.as_deref(),
+                self.server.replicated.as_ref(),
+            );
+            node.stop();
+        }
+        if !self.server.transience.is_active()
+            && let Err(error) = self.server.data.checkpoint()
+        {
+            tracing::warn!(%error, "checkpoint failed: the next start will take longer");
+        }
+        // After the checkpoint: a service manager may not wait for the end of a long save.
+        let saved = match self.server.shutdown_reason() {
+            None => schedule::at_shutdown(&self.server),
+            Some(_) => Ok(()),
+        };
+        let closed = self.server.data.close();
+        match &closed {
+            Ok(()) => tracing::info!("stopped: {}", self.server.farewell()),
+            Err(error) => tracing::error!(%error, "the store was not closed cleanly"),
+        }
+        // The admin endpoint answers until here.
+        drop(self.admin);
+        let load = self.load.map(|load| load.join().expect("the load does not panic"));
+        if let Some(Err((error, found))) = load {
+            if let Some(Err(error)) = found.map(|found| found.mark.abandon()) {
+                tracing::warn!(%error, "the incomplete store was not removed: the next start removes it");
+            }
+            return Err(old_data(error));
+        }
+        match self.server.shutdown_reason() {
+            // This reason explains more than the errors that followed from it.
+            Some(why) => Err(why.clone().into()),
+            None => {
+                closed?;
+                saved.map_err(|error| {
+                    Error::OldData(format!(
+                        "the store has all data, but the files for a Redis were not saved: {error}"
+                    ))
+                })
+            }
+        }
+    }
+}
+
+/// Starts a server.
+///
+/// # Errors
+/// Why it cannot serve.
+pub fn start(config: Config, sources: &Sources) -> Result<Running> {
+    start_node(config, sources, Start::Resume)
+}
+
+/// Starts a server. `start` says whether the node resumes, founds or joins its cluster.
+pub fn start_node(config: Config, sources: &Sources, start: Start) -> Result<Running> {
+    let mut running = start_node_on(Arc::new(os_disk()), config, sources, start)?;
+    let probe = monitor::start_disk_probe(&running.server);
+    running.disk_probe = Some(probe.map_err(Error::io("start a thread"))?);
+    Ok(running)
+}
+
+/// As [`start_node`], for tests that wrap the real disk.
+pub fn start_node_on(
+    disk: Arc<dyn Disk>,
+    mut config: Config,
+    sources: &Sources,
+    start: Start,
+) -> Result<Running> {
+    let directory = disk.absolute(&config.dir).unwrap_or_else(|_| config.dir.clone());
+    rdb_files::names::check_settings(&config).map_err(Error::OldData)?;
+    if let Some(disk) =
+        transient::choose_disk(&disk, &mut config, sources, &directory).map_err(old_data)?
+    {
+        return start_transient(disk, config, sources, start);
+    }
+    let disk = Storage::in_directory(disk, &directory);
+    divergence::resolve(&config, sources).map_err(|error| match error.raw_os_error() {
+        Some(_) => Error::OldData(format!(
+            "cannot use the files in {}: {error}; check their owners and permissions",
+            config.dir.display()
+        )),
+        None => Error::OldData(error.to_string()),
+    })?;
+    if config.cluster == Switch::Yes && !divergence::is_replaced_node(&config) {
+        refuse_old_data(&config, sources, &directory)?;
+    }
+    if config.cluster == Switch::Yes && config.mode() != Mode::Replicated {
+        let prepare = |server: &Server| own_files::retire(&server.config.current(), sources);
+        return launch(disk, config, sources, start, prepare);
+    }
+    schedule::inherit_defaults(&mut config, sources);
+    if config.cluster == Switch::Yes {
+        let prepare = |server: &Server| {
+            own_files::take_over(&server.config.current(), sources);
+            schedule::prepare(server);
+        };
+        let mut running = launch(disk, config, sources, start, prepare)?;
+        running.jobs.push(schedule::start(&running.server).map_err(Error::io("start a thread"))?);
+        return Ok(running);
+    }
+    let source = config.replicaof.clone();
+    let found = rdb_files::find(&config, sources, &directory).map_err(old_data)?;
+    let mut running = launch(disk, config, sources, start, |server| {
+        if let Some(found) = &found {
+            server.loading.begin(found.bytes());
+        } else {
+            own_files::take_over(&server.config.current(), sources);
+        }
+        schedule::prepare(server);
+        if let Some(source) = source {
+            replica::prepare(server, source);
+        }
+    })?;
+    let load = found.map(|found| {
+        move |server: &Arc<Server>| {
+            rdb_files::load(server, &found).map_err(|error| (error, Some(found)))
+        }
+    });
+    start_single(&mut running, load)?;
+    Ok(running)
+}
+
+/// Starts a single server that keeps nothing.
+fn start_transient(
+    disk: Arc<TransientDisk>,
+    config: Config,
+    sources: &Sources,
+    start: Start,
+) -> Result<Running> {
+    let (source, mut file) = (config.replicaof.clone(), None);
+    let mut running = launch(disk.storage(), config, sources, start, |server| {
+        file = transient::prepare(server, disk);
+        schedule::prepare(server);
+        if let Some(source) = source {
+            replica::prepare(server, source);
+        }
+    })?;
+    let load = file.map(|file| {
+        move |server: &Arc<Server>| transient::load(server, &file).map_err(|error| (error, None))
+    });
+    start_single(&mut running, load)?;
+    Ok(running)
+}
+
+/// Starts the threads that only a single server has. The server stops if `load` fails. A replica follows
+/// its primary after it.
+fn start_single(
+    running: &mut Running,
+    load: Option<impl FnOnce(&Arc<Server>) -> Loaded + Send + 'static>,
+) -> Result<()> {
+    let server = Arc::clone(&running.server);
+    running.jobs.push(schedule::start(&server).map_err(Error::io("start a thread"))?);
+    let Some(load) = load else {
+        return replica::resume(&server).map_err(Error::io("resume as a replica"));
+    };
+    let thread = std::thread::Builder::new().name("aryavarth-load".to_owned());
+    let load = thread.spawn(move || {
+        match load(&server) {
+            // The next start begins again.
+            Err(_) if server.data.shutdown().is_requested() => return Ok(()),
+            loaded => loaded.inspect_err(|_| server.shutdown())?,
+        }
+        if let Err(error) = replica::resume(&server) {
+            tracing::error!(%error, "cannot follow the primary");
+            server.shutdown();
+        }
+        Ok(())
+    });
+    running.load = Some(load.map_err(Error::io("start a thread"))?);
+    Ok(())
+}
+
+/// Fails if the directory has the data of a Redis and no store: a node would start empty beside it.
+fn refuse_old_data(config: &Config, sources: &Sources, directory: &Path) -> Result<()> {
+    let Some(found) = rdb_files::find(config, sources, directory).map_err(old_data)? else {
+        return Ok(());
+    };
+    found.mark.abandon().map_err(old_data)?;
+    let advice = match config.mode() {
+        Mode::Replicated => {
+            "On the first node, start the server once without `replicated`; on other nodes, move the files away"
+        }
+        _ => {
+            "Move the files to another directory, and copy their keys with `aryavarth import` or `migrate`"
+        }
+    };
+    Err(Error::OldData(format!(
+        "{} has the data of a Redis, which only a single server loads. {advice}",
+        directory.display()
+    )))
+}
+
+/// Mapped files would use up a limited address space as the data grows, and the next allocation would end the process.
+fn os_disk() -> OsDisk {
+    let Some(bytes) = process::address_space() else { return OsDisk::new() };
+    tracing::warn!(
+        bytes,
+        "address space limited (ulimit -v): files are not mapped, so reads are slower"
+    );
+    OsDisk::without_mappings()
+}
+
+fn old_data(error: LoadError) -> Error {
+    Error::OldData(error.to_string())
+}
+
+/// Starts a server on `disk`, for tests with a simulated one.
+pub fn start_on(disk: Arc<dyn Disk>, config: Config, sources: &Sources) -> Result<Running> {
+    launch(Storage::unlimited(disk), config, sources, Start::Resume, |_| ())
+}
+
+/// Starts a server. `prepare` is called before clients are served.
+fn launch(
+    Storage { disk, files }: Storage,
+    mut config: Config,
+    sources: &Sources,
+    start: Start,
+    prepare: impl FnOnce(&Server),
+) -> Result<Running> {
+    let start = clustered::with_join(start, &config)?;
+    if start != Start::Resume && config.cluster == Switch::No {
+        let detail = "only a node can join or found a cluster: say --replicated or --cluster, too"
+            .to_owned();
+        return Err(NodeError::Setting { setting: "cluster", detail }.into());
+    }
+    if config.mode() == Mode::Replicated
+        && matches!(start, Start::Found { shards: Sharding::Fixed(_), .. })
+    {
+        let detail = "a replicated server has no shards: remove --shards".to_owned();
+        return Err(NodeError::Setting { setting: "replicated", detail }.into());
+    }
+    process::fit_clients(&mut config);
+    let destination = backup::Destination::open(&config)?;
+    let start_admin = match config.place_of("admin-address") {
+        Place::Default => Admin::start_near,
+        _ => Admin::start,
+    };
+    let admin = config.admin_address.map(start_admin).transpose()?;
+    let tls = Tls::new(tls::load(&config)?);
+    tls.expiries().note_clients(&config);
+    let listeners = listen(&config, &tls)?;
+    let (server, node_builder) = assemble(disk, config, sources, tls, &start)?;
+    let ports = listeners.iter().map(Listener::address).collect::<std::io::Result<Vec<_>>>();
+    let ports = ports.map_err(Error::io("ask for the address of a socket"))?;
+    server.instance.set_addresses(ports);
+    replacement::supervisor::resume(&server).map_err(|error| {
+        Error::OldData(format!("cannot complete the replacement of the data: {error}"))
+    })?;
+    prepare(&server);
+    // A transient store does not lock the directory, so the copy may be that of another server.
+    if !server.transience.is_active() {
+        rdb_files::remove_store_copy(server.data.directory());
+    }
+    let is_primary = server.cluster.is_none() && !server.replica.refuses_writes();
+    let inheritance = is_primary.then(|| succession::at_start(&server)).flatten();
+    // Not before the store is open: a refused client asks the next node, an accepted one waits.
+    let sentinel = Sentinel::start(&server)?;
+    hold_clients(server.cluster.as_deref(), &server.shared);
+    let handles = start_workers(&server, listeners)?;
+    let committer = start_committer(&server)?;
+    if let Some(node_builder) = node_builder {
+        node_builder.start(&server, start)?;
+    }
+    server.jobs.start(&server).map_err(Error::io("start a thread"))?;
+    if let Some(inheritance) = inheritance {
+        inheritance.complete(&server).map_err(Error::io("start a thread"))?;
+    }
+    let sampled = Arc::clone(&server);
+    let measuring =
+        resources::start(Arc::clone(&server.data), files, move || memory_report::sample(&sampled));
+    let mut jobs = vec![measuring.map_err(Error::io("start a thread"))?];
+    jobs.push(sweep::start(&server.data).map_err(Error::io("start a thread"))?);
+    jobs.push(eviction::start(&server.data).map_err(Error::io("start a thread"))?);
+    jobs.extend(start_indexing(&server).map_err(Error::io("start a thread"))?);
+    jobs.push(replacement::supervisor::start(&server).map_err(Error::io("start a thread"))?);
+    if server.cluster.is_some() {
+        jobs.push(replica::supervisor::start(&server).map_err(Error::io("start a thread"))?);
+    }
+    jobs.extend(consumers::start(&server).map_err(Error::io("start a thread"))?);
+    if let Some(destination) = destination {
+        jobs.extend(destination.start(&server).map_err(Error::io("start a thread"))?);
+    }
+    if let Some(cluster) = &server.cluster {
+        admit_clients(cluster, &server.shared, &server.workers, server.data.shutdown());
+    }
+    let monitor = monitor::start(&server).map_err(Error::io("start a thread"))?;
+    if let Some(admin) = &admin {
+        admin.set_server(&server);
+    }
+    log_start(&server, admin.as_ref());
+    let queue = Arc::clone(&server.log.sync_queue);
+    Ok(Running {
+        server,
+        workers: handles,
+        committer,
+        queue,
+        jobs,
+        admin,
+        sentinel,
+        load: None,
+        _monitor: Some(monitor),
+        disk_probe: None,
+    })
+}
+
+/// Starts a single server without sockets, for its own connections. No key expires in it.
+pub(crate) fn start_private(config: Config, sources: &Sources) -> Result<Running> {
+    let tls = Tls::new(tls::load(&config)?);
+    let (server, _) = assemble(Arc::new(os_disk()), config, sources, tls, &Start::Resume)?;
+    server.data.expiry_clock().unset();
+    let workers = start_workers(&server, Vec::new())?;
+    let committer = start_committer(&server)?;
+    server.jobs.start(&server).map_err(Error::io("start a thread"))?;
+    let jobs = vec![sweep::start(&server.data).map_err(Error::io("start a thread"))?];
+    let queue = Arc::clone(&server.log.sync_queue);
+    Ok(Running {
+        server,
+        workers,
+        committer,
+        queue,
+        jobs,
+        admin: None,
+        sentinel: None,
+        load: None,
+        _monitor: None,
+        disk_probe: None,
+    })
+}
+
+fn start_indexing(server: &Arc<Server>) -> std::io::Result<[JoinHandle<()>; 2]> {
+    let start = |name: &str, work: fn(&Server)| {
+        let (server, thread) =
+            (Arc::clone(server), std::thread::Builder::new().name(name.to_owned()));
+        thread.stack_size(crate::scripting::STACK_SIZE).spawn(move || work(&server))
+    };
+    let indexing = start("aryavarth-index", |server| {
+        aryavarth_indexer::keep_current(&server.data, &server.search, || {
+            // Commands report an error of the catalog.
+            let catalog = server.catalog.current(&server.data).ok()?;
+            Some(catalog.indexes.values().cloned().collect())
+        });
+    })?;
+    Ok([
+        indexing,
+        start("aryavarth-merge", |it| aryavarth_indexer::keep_merging(&it.data, &it.search))?,
+    ])
+}
+
+/// Logs the start, unless a person started the server in a terminal: `main` greets that person.
+fn log_start(server: &Server, admin: Option<&Admin>) {
+    let config = server.config.current();
+    if config.log_format == LogFormat::Json || !std::io::stderr().is_terminal() {
+        tracing::info!(
+            version = env!("CARGO_PKG_VERSION"),
+            addresses = server.instance.addresses().join(" "),
+            admin = admin.map(|admin| admin.address().to_string()),
+            directory = %config.dir.display(),
+            keys = server.data.databases().key_count(),
+            workers = server.workers.all().len(),
+            "serving"
+        );
+    }
+    log_options(&config.redis);
+    rdb_files::stop_writes::warn_if_unmet(server, &config);
+    let is_local = |address: &String| {
+        address.parse::<SocketAddr>().map_or(true, |address| address.ip().is_loopback())
+    };
+    let is_local = server.instance.addresses().iter().all(is_local);
+    if !is_local && !server.is_protected() && server.acl.default_login().needs_no_authentication() {
+        tracing::warn!(
+            "every client that reaches this server has full access: to set a password, start it with \
+             `--requirepass PASSWORD`"
+        );
+    }
+    if server.is_protected() && !is_local {
+        tracing::warn!(
+            "clients on other machines are refused, as the default user needs no password: set `requirepass`, or \
+             `protected-mode = false` if the network is yours alone"
+        );
+    }
+}
+
+/// Logs which options of Redis have no effect.
+fn log_options(options: &RedisOptions) {
+    for note in &options.notes {
+        tracing::warn!("{note}");
+    }
+    let unused: Vec<&str> = options.without_effect().collect();
+    if !unused.is_empty() {
+        let options = unused.join(" ");
+        tracing::info!(
+            options,
+            "options of Redis without effect: docs/configuration.md has the reasons"
+        );
+    }
+}
+
+/// Opens the store and creates the server, without threads.
+pub(crate) fn assemble(
+    disk: Arc<dyn Disk>,
+    mut config: Config,
+    sources: &Sources,
+    mut tls: Tls,
+    start: &Start,
+) -> Result<(Arc<Server>, Option<NodeBuilder>)> {
+    // Messages name the absolute path.
+    config.dir = disk.absolute(&config.dir).unwrap_or(config.dir);
+    // The committer syncs the log, so the store need not.
+    let data_dir = DataDir::on(Arc::clone(&disk), &config.dir);
+    let options = config.store_options().durability(Durability::Os).disk(disk);
+    let options = memory_budget::fit(options, &config);
+    let durability = Arc::new(DurabilityPolicy::new(config.durability));
+    let log_metrics = Arc::new(LogMetrics::default());
+    let queue = Arc::new(SyncQueue::new(Arc::clone(&log_metrics)));
+    let (store, node_builder, write_queues, cluster) = if config.cluster == Switch::Yes {
+        let peer_tls = tls::secure_peers(&config).map_err(|problem| NodeError::Setting {
+            setting: problem.setting,
+            detail: problem.to_string(),
+        })?;
+        let (node, runtime) = (ClusterOptions::of(data_dir, &config, peer_tls)?, runtime()?);
+        tls = tls.with_peers(node.tls.clone());
+        tls.expiries().note_peers(&config);
+        let opened = open_or_replace(&node, config.on_damage, options, start);
+        let store = runtime.block_on(opened)?;
+        let (node_builder, write_queues, cluster) =
+            NodeBuilder::new(node, runtime, store.clone(), &log_metrics);
+        (store, Some(node_builder), write_queues, Some(cluster))
+    } else {
+        // With a position, nothing may expire before the server knows its role.
+        let store = KvStore::open_with(&config.dir, options.timekeeper(Timekeeper::Cluster))?;
+        if !Position::exists_in(&store) {
+            store.clock().set(0);
+        }
+        refuse_directory_of_node(&data_dir, &store)?;
+        let log = LocalLog::new(store.clone(), Arc::clone(&durability), Arc::clone(&queue));
+        let write_queues = WriteQueues::new(Routing::One, [Arc::new(log) as Arc<dyn Log>]);
+        (store, None, write_queues, None)
+    };
+    let parts = Parts { store, write_queues, cluster, durability, sync_queue: queue, log_metrics };
+    Ok((build(parts, registry::specs(), config, sources, tls)?, node_builder))
+}
+
+/// Starts the committer's thread.
+pub(crate) fn start_committer(server: &Arc<Server>) -> Result<JoinHandle<()>> {
+    let workers = server.workers.all().to_vec();
+    let committer = Arc::new(server.data.committer(
+        Arc::clone(&server.log.sync_queue),
+        Arc::clone(&server.log.durability),
+        move || workers.iter().for_each(|worker| worker.completed()),
+    ));
+    let _ = server.log.committer.set(Arc::clone(&committer));
+    std::thread::Builder::new()
+        .name("aryavarth-sync".to_owned())
+        .spawn(move || committer.run())
+        .map_err(Error::io("start a thread"))
+}
+
+fn listen(config: &Config, tls: &Tls) -> Result<Vec<Listener>> {
+    let mut listeners = Listener::on_all(config, config.port, &Encryption::None)?;
+    let encryption = tls.shared().map_or(Encryption::None, Encryption::Tls);
+    for port in [config.tls_port, config.forward_port] {
+        listeners.extend(Listener::on_all(config, port, &encryption)?);
+    }
+    if let Some(path) = &config.unixsocket {
+        let failed = |source| Error::Listen { address: path.display().to_string(), source };
+        let mode = config.unixsocketperm.to_set();
+        let group = Some(&*config.unixsocketgroup).filter(|group| !group.is_empty());
+        listeners.push(Listener::unix(path, mode, group, config.tcp_backlog).map_err(failed)?);
+    }
+    if listeners.is_empty() { Err(Error::NoListener) } else { Ok(listeners) }
+}
+
+fn start_workers(server: &Arc<Server>, listeners: Vec<Listener>) -> Result<Vec<JoinHandle<()>>> {
+    let prepared = prepare_workers(&server.workers, worker_count(&server.config.current()))?;
+    let mut listeners = Some(listeners);
+    let mut threads = Vec::new();
+    for (number, (poll, handle)) in prepared.into_iter().enumerate() {
+        let listeners = listeners.take().unwrap_or_default();
+        let worker = Worker::new(number, Arc::clone(server), poll, handle, listeners);
+        let worker = worker.map_err(Error::io("create an event loop"))?;
+        threads.push(worker::start(worker).map_err(Error::io("start a thread"))?);
+    }
+    Ok(threads)
+}

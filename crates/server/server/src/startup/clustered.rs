@@ -1,0 +1,118 @@
+//! Starts the node of a clustered server, and its write path: a queue for each shard.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
+
+use aryavarth::KvStore;
+use aryavarth_connections::net::{Message, Workers};
+use aryavarth_keyspace::Data;
+use aryavarth_node::{
+    ClusterNode, ClusterOptions, Clustered, LocalShards, NodeError, Start, Views,
+};
+use aryavarth_settings::Config;
+use aryavarth_topology::{Mode, ShardCount, ShardId};
+use aryavarth_write_path::metrics::LogMetrics;
+use aryavarth_write_path::{CompletionTask, Log, QueueId, RaftLog, Routing, WriteQueues};
+use tokio::runtime::Runtime;
+
+use crate::dispatch::node_host::ServerHost;
+use crate::server::Server;
+
+/// A clustered server that is being started.
+pub(crate) struct NodeBuilder {
+    runtime: Runtime,
+    options: ClusterOptions,
+    store: KvStore,
+    completion_task: CompletionTask,
+}
+
+impl NodeBuilder {
+    /// Creates the write path, and keeps what is needed to start the node once the server exists.
+    pub fn new(
+        options: ClusterOptions,
+        runtime: Runtime,
+        store: KvStore,
+        metrics: &Arc<LogMetrics>,
+    ) -> (NodeBuilder, WriteQueues, Clustered) {
+        let shards = Arc::new(LocalShards::default());
+        let (write_queues, completion_task) = create_write_queues(options.mode, &shards, metrics);
+        let clustered = Clustered {
+            timing: options.timing,
+            node: OnceLock::new(),
+            views: Arc::new(Views::new(shards.route_changes())),
+            shards,
+            runtime: runtime.handle().clone(),
+        };
+        (NodeBuilder { runtime, options, store, completion_task }, write_queues, clustered)
+    }
+
+    /// Starts the node.
+    pub fn start(self, server: &Arc<Server>, start: Start) -> Result<(), NodeError> {
+        let Some(cluster) = &server.cluster else { return Ok(()) };
+        self.runtime.spawn(complete_batches(self.completion_task, &server.data, &server.workers));
+        wake_on_route_changes(&cluster.shards, &server.workers);
+        let parts = (self.store, Arc::clone(&cluster.shards), Arc::clone(&cluster.views));
+        let host = Arc::new(ServerHost(Arc::downgrade(server)));
+        let node = ClusterNode::start(self.runtime, self.options, parts, host, start)?;
+        // Set once.
+        let _ = cluster.node.set(node);
+        Ok(())
+    }
+}
+
+/// How the node gets its cluster, given the setting `join`.
+pub(super) fn with_join(start: Start, config: &Config) -> Result<Start, NodeError> {
+    let nodes: BTreeSet<String> = config.join.iter().map(ToString::to_string).collect();
+    let mut nodes: Vec<String> = nodes.into_iter().collect();
+    if nodes.is_empty() {
+        return Ok(start);
+    }
+    if start != Start::Resume {
+        let detail =
+            "it excludes --init: found the cluster with `aryavarth cluster init`".to_owned();
+        return Err(NodeError::Setting { setting: "join", detail });
+    }
+    // A single name is no list of all nodes: it may be that of a service, which leads to any node.
+    let own = config.peer_address.map(|own| own.to_string());
+    Ok(match nodes.len() == 1 && nodes.first() != own.as_ref() {
+        true => Start::Join { member: nodes.remove(0) },
+        false => Start::Listed { nodes },
+    })
+}
+
+pub(crate) fn wake_on_route_changes(shards: &LocalShards, workers: &Workers) {
+    let workers = workers.all().to_vec();
+    let wake = move || workers.iter().for_each(|worker| worker.send(Message::Resume));
+    shards.route_changes().wake_with(wake);
+}
+
+/// Completes batches once they are committed, and wakes the workers.
+pub(crate) fn complete_batches(
+    completion_task: CompletionTask,
+    data: &Data,
+    workers: &Workers,
+) -> impl Future<Output = ()> + Send + 'static {
+    let workers = workers.all().to_vec();
+    let wake = move || workers.iter().for_each(|worker| worker.completed());
+    data.complete_batches(completion_task, wake)
+}
+
+/// A write queue for each possible shard, and the task that completes their batches.
+pub(crate) fn create_write_queues(
+    mode: Mode,
+    shards: &Arc<LocalShards>,
+    metrics: &Arc<LogMetrics>,
+) -> (WriteQueues, CompletionTask) {
+    let (completion_task, completions) = CompletionTask::new();
+    let log = |shard: ShardId| {
+        let (shards, completions) = (Arc::clone(shards), completions.clone());
+        let log = RaftLog::new(QueueId::of(shard), shards, completions, Arc::clone(metrics));
+        Arc::new(log) as Arc<dyn Log>
+    };
+    let logs = ShardCount::MAX.shards().map(log);
+    let routing = match mode {
+        Mode::Sharded => Routing::Slots(Arc::clone(shards)),
+        Mode::Replicated => Routing::FirstShard,
+    };
+    (WriteQueues::new(routing, logs), completion_task)
+}

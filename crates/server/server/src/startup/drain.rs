@@ -1,0 +1,70 @@
+//! Waits at shutdown until clients have moved to other nodes.
+//!
+//! ```text
+//!  leaderships transferred ─▶ clients get MOVED ─▶ no request for a while ─▶ connections closed
+//!                                                        ─▶ other nodes have the last replies
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_connections::stats::Stats;
+use aryavarth_keyspace::Data;
+use aryavarth_node::{Clustered, tasks};
+
+use crate::proxy::recall_waiting;
+use crate::proxy::replicated::Replicated;
+
+/// Time without a request after which all clients have moved, and the maximum time to wait for
+/// that.
+const SILENCE: Duration = Duration::from_millis(50);
+const DEPARTURE: Duration = Duration::from_millis(500);
+
+/// Answers clients until they use the new leaders of this node's shards. A client that is
+/// disconnected during a request cannot know whether the request was executed.
+pub(crate) fn await_client_migration(cluster: Option<&Clustered>, stats: &Stats) {
+    if !has_handed_over(cluster) {
+        return;
+    }
+    let begun = clock::monotonic();
+    let (mut seen, mut since) = (stats.counts().received, begun);
+    while clock::monotonic() < (since + SILENCE).min(begun + DEPARTURE) {
+        std::thread::sleep(SILENCE / 10);
+        let now_received = stats.counts().received;
+        if now_received != seen {
+            (seen, since) = (now_received, clock::monotonic());
+        }
+    }
+}
+
+/// Ends the forwarded commands that wait for keys on other nodes. Repeats that until this node has
+/// stopped, as a command may still be on its way.
+pub(crate) fn recall_forwarded(data: &Data) {
+    let Some(cluster) = data.cluster().filter(|_| data.is_sharded()) else {
+        return;
+    };
+    let Some(member) = cluster.member() else { return };
+    let Some(topology) = member.topology() else { return };
+    for node in topology.nodes().map(|node| node.id).filter(|node| *node != member.id()) {
+        let member = Arc::clone(member);
+        tasks::begin(&cluster.runtime, async move {
+            loop {
+                recall_waiting(&member, node).await;
+                tokio::time::sleep(SILENCE).await;
+            }
+        });
+    }
+}
+
+/// Called after the workers have ended: their last replies to other nodes may still be queued.
+pub(crate) fn await_last_replies(cluster: Option<&Clustered>, replicated: Option<&Replicated>) {
+    if has_handed_over(cluster) {
+        std::thread::sleep(SILENCE);
+        replicated.into_iter().for_each(Replicated::await_end_of_links);
+    }
+}
+
+fn has_handed_over(cluster: Option<&Clustered>) -> bool {
+    cluster.is_some_and(|it| it.shards.led().next().is_none())
+}

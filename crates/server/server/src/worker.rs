@@ -1,0 +1,498 @@
+//! Workers: threads with an event loop, each of which serves some of the connections.
+//!
+//! ```text
+//!  a round:  wait for events
+//!            each ready connection: read, evaluate its requests, gather replies; send long ones
+//!            propose their writes, one batch for each shard queue
+//!            each connection: send the replies that may go out
+//! ```
+//!
+//! A round ends after about a millisecond, and the next one continues with what is left. So thousands of
+//! clients with work at the same moment do not delay the replies of the first ones.
+//!
+//! A connection stays with its worker. A worker never blocks: other threads do long work, and the
+//! connection waits meanwhile.
+//!
+//! # Invariants
+//! - A reply that depends on a batch is sent only after the batch has completed.
+//! - Replies are sent in the order of their requests.
+//! - Everything that a client can make the server keep in memory has a limit.
+
+mod accept;
+mod checks;
+mod connection;
+mod connections;
+mod deliver;
+mod eviction;
+mod key_waits;
+#[cfg(feature = "simulation")]
+mod manual;
+mod messages;
+#[cfg(test)]
+mod queue_tests;
+mod ready;
+mod requests;
+mod revoked;
+#[cfg(feature = "simulated-cluster")]
+mod simulated;
+mod subscriptions;
+#[cfg(test)]
+#[cfg(feature = "simulation")]
+mod tests;
+mod tunnel;
+mod waits;
+#[cfg(test)]
+#[cfg(feature = "simulation")]
+mod wake_tests;
+#[cfg(test)]
+mod write_path_tests;
+
+use aryavarth_connections::clients::{ConnectionEvent, Origin};
+use aryavarth_connections::net::handle::{Message, Waker, WorkerHandle};
+use aryavarth_connections::net::listener::Listener;
+use aryavarth_connections::net::{ColdReads, Workers};
+#[cfg(feature = "simulation")]
+pub(crate) use manual::{IdleState, ManualWorker};
+#[cfg(feature = "simulated-cluster")]
+pub(crate) use simulated::serve_simulated;
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_replication::{Activity, Progress};
+use aryavarth_resp::Ahead;
+use aryavarth_write_path::TouchedQueues;
+use mio::{Events, Poll, Token};
+
+use self::accept::Acceptor;
+use self::connection::{Arrived, BlockedOn, Connection, MAX_UNKNOWN_INPUT, READ};
+use self::connections::Connections;
+use self::deliver::Deliveries;
+use self::ready::Weight;
+use self::requests::evaluate;
+use self::subscriptions::SubscriptionCheck;
+use crate::dispatch::Obstacle;
+use crate::error::{Error, Result};
+use crate::jobs::Fetches;
+use crate::run::Turn;
+use crate::scripting::STACK_SIZE;
+use crate::server::Server;
+
+/// The token of the waker.
+const WAKER: Token = Token(usize::MAX);
+/// Listeners have the tokens from here to `WAKER`.
+const FIRST_LISTENER: usize = usize::MAX - 1024;
+/// Interval of the checks for timeouts and limits.
+const TICK: Duration = Duration::from_millis(100);
+/// Longest time for one kind of work in a round, if it can be interrupted.
+const STEP: Duration = Duration::from_millis(1);
+
+pub struct Worker {
+    number: usize,
+    server: Arc<Server>,
+    acceptor: Acceptor,
+    connections: Connections,
+    /// Messages of other threads that were received and not handled yet.
+    inbox: VecDeque<Message>,
+    deliveries: Deliveries,
+    subscription_check: SubscriptionCheck,
+    /// Connections that wait for a moment, or for the end of an obstacle.
+    blocked: Vec<usize>,
+    scratch: Vec<u8>,
+    ahead: Ahead,
+    cold_reads: ColdReads,
+    fetches: Fetches,
+    /// The queues to flush at the end of the round.
+    touched: TouchedQueues,
+    last_check: Duration,
+    /// Proves to the watchdog that the event loop runs.
+    progress: Arc<Progress>,
+    /// Whether clients have yet to be notified of keys that have expired.
+    has_expired_keys: bool,
+}
+
+/// Who commits the writes of a round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Commit {
+    /// The worker, because all its clients wait for the commit.
+    Here,
+    /// The committer's thread or a majority; or there is nothing to commit.
+    Elsewhere,
+}
+
+pub fn start(worker: Worker) -> io::Result<JoinHandle<()>> {
+    let name = format!("aryavarth-io-{}", worker.number);
+    std::thread::Builder::new().name(name).stack_size(STACK_SIZE).spawn(move || worker.run())
+}
+
+/// Creates the event loops of the workers, and registers their handles.
+pub(crate) fn prepare_workers(
+    workers: &Workers,
+    count: usize,
+) -> Result<Vec<(Poll, Arc<WorkerHandle>)>> {
+    let prepare = |_| {
+        let poll = Poll::new()?;
+        let waker = mio::Waker::new(poll.registry(), WAKER)?;
+        Ok((poll, Arc::new(WorkerHandle::new(Waker::Event(waker)))))
+    };
+    let prepared = (0..count).map(prepare).collect::<io::Result<Vec<_>>>();
+    let prepared = prepared.map_err(Error::io("create an event loop"))?;
+    let handles = prepared.iter().map(|(_, handle)| Arc::clone(handle)).collect();
+    workers.set(handles);
+    Ok(prepared)
+}
+
+impl Worker {
+    /// One worker gets all `listeners`, and distributes the connections.
+    pub fn new(
+        number: usize,
+        server: Arc<Server>,
+        poll: Poll,
+        handle: Arc<WorkerHandle>,
+        listeners: Vec<Listener>,
+    ) -> io::Result<Worker> {
+        Ok(Worker {
+            number,
+            acceptor: Acceptor::new(listeners, poll.registry())?,
+            connections: Connections::new(number, Arc::clone(&server), poll, handle),
+            progress: server.watchdog.track(Activity::Worker),
+            server,
+            inbox: VecDeque::new(),
+            deliveries: Deliveries::default(),
+            subscription_check: SubscriptionCheck::default(),
+            blocked: Vec::new(),
+            scratch: vec![0; READ],
+            ahead: Ahead::default(),
+            cold_reads: ColdReads::default(),
+            fetches: Fetches::default(),
+            touched: TouchedQueues::default(),
+            last_check: Duration::ZERO,
+            has_expired_keys: false,
+        })
+    }
+
+    fn run(mut self) {
+        let mut events = Events::with_capacity(1024);
+        while !(self.connections.stopping.is_some() && self.connections.slab.is_empty()) {
+            let timeout = self.timeout();
+            if let Err(error) = self.poll_once(&mut events, timeout) {
+                tracing::error!(%error, "cannot wait for events");
+                break;
+            }
+        }
+        self.connections.handle.end();
+    }
+
+    /// Waits for events, at most for `longest`, and handles them.
+    fn poll_once(&mut self, events: &mut Events, longest: Duration) -> io::Result<()> {
+        match self.connections.poll.poll(events, Some(longest)) {
+            Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),
+            Err(error) => return Err(error),
+        }
+        for event in &*events {
+            match event.token() {
+                WAKER => self.inbox.extend(self.connections.handle.take()),
+                Token(token @ ..FIRST_LISTENER) => self.connections.note_event(token, event),
+                Token(token) => self.acceptor.accept(token - FIRST_LISTENER, &mut self.connections),
+            }
+        }
+        self.handle_messages();
+        self.round();
+        Ok(())
+    }
+
+    /// Maximum time to wait for events.
+    fn timeout(&self) -> Duration {
+        let Connections { slab, ready, receivers, key_deadlines, .. } = &self.connections;
+        let is_busy = !ready.is_empty()
+            || !self.inbox.is_empty()
+            || !self.deliveries.queue.is_empty()
+            || !receivers.is_empty()
+            || self.has_expired_keys
+            || !self.subscription_check.is_finished();
+        if is_busy {
+            return Duration::ZERO;
+        }
+        let now = clock::monotonic();
+        let until = |token: &usize| match slab.get(*token).map(|c| c.blocked_on) {
+            Some(
+                BlockedOn::Until(moment)
+                | BlockedOn::Pause(moment)
+                | BlockedOn::Obstacle(Obstacle::NoRoute { until: moment, .. }),
+            ) => Some(moment.saturating_sub(now)),
+            _ => None,
+        };
+        let key_deadline = key_deadlines.first().map(|(moment, _)| moment.saturating_sub(now));
+        let waits = self.blocked.iter().filter_map(until).chain(key_deadline);
+        waits.min().unwrap_or(TICK).min(TICK)
+    }
+
+    /// Evaluates requests, proposes their writes, sends replies.
+    fn round(&mut self) {
+        let now = clock::monotonic();
+        self.resume_blocked(now);
+        self.end_late_key_waits(now);
+        let mut ready = self.serve_some(Weight::Light, now);
+        ready.extend(self.serve_some(Weight::Heavy, now));
+        let commit = self.propose(&ready);
+        if !ready.is_empty() {
+            let evaluated = clock::monotonic();
+            ready.iter().for_each(|token| self.connections.send(*token, evaluated));
+        }
+        if commit == Commit::Here {
+            self.commit();
+        }
+        self.connections.send_completed();
+        self.publish_expired_keys();
+        self.subscription_check.advance(&mut self.connections);
+        self.connections.send_messages();
+        if now.saturating_sub(self.last_check) >= TICK {
+            self.last_check = now;
+            self.progress.advance();
+            self.connections.check(now);
+            self.acceptor.retry(&mut self.connections);
+            self.subscription_check.begin(&self.connections);
+            self.check_key_waits();
+            self.check_awaited_queues();
+            if self.number == 0 {
+                self.server.collect_peer_traffic();
+                self.server.stats.sample(now);
+                self.server.check_keys();
+                self.server.check_cursors();
+                self.has_expired_keys = true;
+                self.server.tls.expiries().warn(now);
+            }
+        }
+        self.connections.ready.queue(Weight::Light).reuse(ready);
+        // Again before the worker sleeps: the obstacles of this round must arrange its wake-up.
+        self.resume_blocked(now);
+    }
+
+    /// Proposes the writes of this round. Returns who commits them.
+    fn propose(&mut self, served: &[usize]) -> Commit {
+        if self.touched.is_empty() {
+            return Commit::Elsewhere;
+        }
+        let server = &self.server;
+        let waits =
+            server.log.sync_queue.push_quietly(|| server.data.propose_touched(&self.touched));
+        if !waits {
+            return Commit::Elsewhere;
+        }
+        let is_held =
+            |token: &usize| self.connections.slab.get(*token).is_some_and(|c| c.output.is_held());
+        if self.connections.ready.is_empty() && served.iter().all(is_held) {
+            return Commit::Here;
+        }
+        server.log.sync_queue.wake();
+        Commit::Elsewhere
+    }
+
+    /// Commits the proposed writes, unless the committer's thread should do it.
+    fn commit(&self) {
+        // The worker checks the replies right afterwards.
+        self.connections.handle.ignore_completion();
+        if !self.server.log.committer.get().is_some_and(|committer| committer.commit_here()) {
+            self.server.log.sync_queue.wake();
+        }
+    }
+
+    /// Serves the connections of a queue for about a millisecond, and returns them. Leaves the others
+    /// for the next round.
+    fn serve_some(&mut self, weight: Weight, now: Duration) -> Vec<usize> {
+        let mut ready = self.connections.ready.queue(weight).take();
+        if ready.is_empty() {
+            return ready;
+        }
+        let begun = clock::monotonic();
+        let mut turn_begun = begun;
+        for served in 0..ready.len() {
+            if turn_begun.saturating_sub(begun) >= STEP {
+                self.connections.ready.queue(weight).leave(ready.split_off(served));
+                break;
+            }
+            let token = ready[served];
+            // An earlier connection with this token may have been closed.
+            let Some(connection) = self.connections.slab.get_mut(token) else { continue };
+            connection.listed = false;
+            let received = self.serve(token, now);
+            if self.connections.slab.get(token).is_some_and(Connection::has_long_output) {
+                self.connections.send_long(token);
+            }
+            let ended = clock::monotonic();
+            let turn = ended.saturating_sub(std::mem::replace(&mut turn_begun, ended));
+            if (received > 0 || turn >= STEP)
+                && let Some(connection) = self.connections.slab.get_mut(token)
+            {
+                connection.recent_turns.add(turn);
+            }
+        }
+        self.fetches.start(&self.server, &self.connections.handle);
+        ready
+    }
+
+    /// Publishes the events of keys that have expired, for about a [`STEP`].
+    fn publish_expired_keys(&mut self) {
+        if self.has_expired_keys && !self.server.notifier.is_congested() {
+            let begun = clock::monotonic();
+            while self.has_expired_keys && clock::monotonic().saturating_sub(begun) < STEP {
+                self.has_expired_keys = self.server.notifier.publish_expired();
+            }
+        }
+    }
+
+    // --- evaluating ---
+
+    /// Reads requests, and evaluates those that are complete. Returns how many bytes it has read.
+    fn serve(&mut self, token: usize, now: Duration) -> usize {
+        let connection = &mut self.connections.slab[token];
+        if connection.blocked_on == BlockedOn::Tunnel {
+            let received = connection.pass_requests(&mut self.scratch);
+            self.note_received(token, received, now);
+            return received;
+        }
+        if connection.is_orphaned() {
+            connection.close_after_replies();
+        }
+        if let Some(received) = connection.read_while_blocked() {
+            self.after_serving(token, received, now);
+            if self.connections.slab[token].readable {
+                self.connections.list(token);
+            }
+            return received;
+        }
+        if connection.blocked_on != BlockedOn::Nothing
+            || connection.session.is_closing()
+            || connection.ended
+        {
+            return 0;
+        }
+        // After `CLIENT KILL`, no further request of the client may run.
+        if connection.client().flags().killed.load(Ordering::Relaxed) {
+            self.connections.abandon(token);
+            return 0;
+        }
+        let (mut received, sender) = (0, connection.session.sender());
+        let turn = || Turn::new(&self.server, self.number, sender, &self.cold_reads, &self.touched);
+        let buffers = (&mut self.ahead, &mut self.fetches);
+        if connection.input.is_empty() && connection.readable {
+            let room = connection.read_size();
+            let arrived = connection.read(&mut self.scratch[..room]);
+            if let Arrived::Bytes(bytes) = arrived {
+                received = bytes;
+                let used = evaluate(turn(), connection, buffers, &self.scratch[..bytes]);
+                connection.input.extend_from_slice(&self.scratch[used..bytes]);
+            }
+        } else {
+            if connection.readable
+                && !connection.is_behind
+                && needs_more(connection)
+                && let Arrived::Bytes(bytes) = connection.read_more()
+            {
+                received = bytes;
+            }
+            let input = Arc::new(std::mem::take(&mut connection.input));
+            let mut turn = turn();
+            turn.received = Some(&input);
+            let used = evaluate(turn, connection, buffers, &input);
+            connection.input = match Arc::try_unwrap(input) {
+                Ok(input) if used == input.len() => Vec::new(),
+                Ok(mut input) => {
+                    input.drain(..used);
+                    input
+                }
+                Err(kept_by_job) => kept_by_job[used..].to_vec(),
+            };
+        }
+        self.after_serving(token, received, now);
+        received
+    }
+
+    /// Counts the bytes that were read from a connection.
+    fn note_received(&self, token: usize, received: usize, now: Duration) {
+        let connection = &self.connections.slab[token];
+        let client = connection.client();
+        if received > 0 {
+            client.note_received(received, now);
+            // The commands of a file or a source arrive through a local connection, not the network.
+            if !matches!(client.origin(), Origin::Server(_)) {
+                self.server.stats.worker(self.number).received(received as u64);
+            }
+        }
+        client.report_input(connection.input.len());
+    }
+
+    /// Counts the connection's bytes and memory, and adds it to the lists on which it belongs.
+    fn after_serving(&mut self, token: usize, received: usize, now: Duration) {
+        self.note_received(token, received, now);
+        let (server, connections) = (&self.server, &mut self.connections);
+        connections.update_memory(token);
+        let connection = &mut connections.slab[token];
+        let mut limit = server.config.hot().query_buffer_limit();
+        if connection.is_unknown() {
+            limit = limit.min(MAX_UNKNOWN_INPUT);
+            connection.limit_unknown();
+        }
+        let is_limited = !connection.session.sender().is_trusted();
+        if is_limited && connection.input.len() + connection.session.memory() > limit {
+            tracing::warn!(client = connection.client().id().0, "closed: query buffer limit");
+            server.clients.note(ConnectionEvent::OverQueryLimit);
+            connection.session.close();
+            connection.end("query buffer limit");
+        }
+        match connection.blocked_on {
+            _ if connection.is_orphaned() => connection.close_after_replies(),
+            BlockedOn::Until(_) | BlockedOn::Pause(_) | BlockedOn::Obstacle(_) => {
+                self.blocked.push(token)
+            }
+            BlockedOn::Keys(Some(moment)) => _ = connections.key_deadlines.insert((moment, token)),
+            BlockedOn::Tunnel => connections.list(token),
+            // An incomplete request waits for an event.
+            BlockedOn::Nothing
+                if connection.readable && !connection.session.is_closing() && !connection.ended =>
+            {
+                connections.list(token);
+            }
+            _ => {}
+        }
+    }
+
+    /// Resumes connections whose wait is over.
+    fn resume_blocked(&mut self, now: Duration) {
+        if self.blocked.is_empty() {
+            return;
+        }
+        let paused = self.server.clients.pause().is_on();
+        for token in std::mem::take(&mut self.blocked) {
+            let Some(connection) = self.connections.slab.get_mut(token) else { continue };
+            let over = match connection.blocked_on {
+                BlockedOn::Until(moment) => moment <= now,
+                BlockedOn::Pause(moment) => moment <= now || !paused,
+                BlockedOn::Obstacle(obstacle) => {
+                    obstacle.is_gone(&self.server, &self.connections.handle)
+                }
+                _ => continue,
+            };
+            if over {
+                if !connection.is_orphaned() {
+                    connection.blocked_on = BlockedOn::Nothing;
+                }
+                connection.readable = true;
+                self.connections.list(token);
+            } else {
+                self.blocked.push(token);
+            }
+        }
+    }
+}
+
+/// Whether the input is not a complete request, as far as is known.
+fn needs_more(connection: &Connection) -> bool {
+    connection.decoder.expected().is_none_or(|expected| connection.input.len() < expected)
+}

@@ -1,0 +1,188 @@
+//! New connections: a worker accepts them, and gives each to the worker with the fewest.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use aryavarth_acl::Login;
+use aryavarth_connections::clients::{ClientId, IdChoice, Origin};
+use aryavarth_connections::net::handle::{Message, WorkerHandle};
+use aryavarth_connections::net::listener::Listener;
+use aryavarth_connections::net::socket::Socket;
+use aryavarth_connections::net::tunnel::{Owner, Tunnel};
+use aryavarth_connections::session::Session;
+use aryavarth_connections::session::handover::Handover;
+use aryavarth_keyspace::ReadFrom;
+use aryavarth_resp::Reply;
+use aryavarth_settings::ReplicaReads;
+use mio::{Registry, Token};
+
+use super::FIRST_LISTENER;
+use super::connection::Connection;
+use super::connections::Connections;
+
+/// Maximum number of connections accepted at once.
+const ACCEPTED_AT_ONCE: usize = 256;
+
+/// The listeners of a worker.
+pub(super) struct Acceptor {
+    listeners: Vec<Listener>,
+    /// Listeners whose waiting connections could not be accepted. No further event reports them.
+    failed: BTreeSet<usize>,
+}
+
+impl Acceptor {
+    pub fn new(mut listeners: Vec<Listener>, registry: &Registry) -> io::Result<Acceptor> {
+        for (at, listener) in listeners.iter_mut().enumerate() {
+            listener.register(registry, Token(FIRST_LISTENER + at))?;
+        }
+        Ok(Acceptor { listeners, failed: BTreeSet::new() })
+    }
+
+    pub fn accept(&mut self, number: usize, connections: &mut Connections) {
+        if connections.server.shared.holds_clients() {
+            return;
+        }
+        for _ in 0..ACCEPTED_AT_ONCE {
+            let keepalive = connections.server.config.hot().keepalive();
+            // The event may be older than the end of the listeners.
+            let Some(listener) = self.listeners.get_mut(number) else { return };
+            match listener.accept(keepalive) {
+                Ok(Some((socket, origin))) => connections.place(socket, origin),
+                Ok(None) => {
+                    self.failed.remove(&number);
+                    return;
+                }
+                Err(error) => {
+                    // For example, there are too many open files. Existing connections go on.
+                    if self.failed.insert(number) {
+                        tracing::warn!(%error, "cannot accept connections for now");
+                    }
+                    return;
+                }
+            }
+        }
+        // There may be more connections, which no event reports.
+        connections.handle.send(Message::Resume);
+    }
+
+    pub fn accept_all(&mut self, connections: &mut Connections) {
+        (0..self.listeners.len()).for_each(|number| self.accept(number, connections));
+    }
+
+    pub fn retry(&mut self, connections: &mut Connections) {
+        self.failed.clone().into_iter().for_each(|number| self.accept(number, connections));
+    }
+
+    pub fn stop(&mut self, registry: &Registry) {
+        self.listeners.drain(..).for_each(|mut listener| listener.deregister(registry));
+    }
+}
+
+impl Connections {
+    /// Gives a new connection to the worker with the fewest.
+    pub(super) fn place(&mut self, mut socket: Socket, origin: Origin) {
+        if let Err(refusal) = self.server.admit(&origin) {
+            return refuse(&mut socket, &origin, &refusal);
+        }
+        let workers = self.server.workers.all();
+        let count = |worker: &Arc<WorkerHandle>| worker.connections().load(Ordering::Relaxed);
+        let chosen = (0..workers.len()).min_by_key(|n| count(&workers[*n])).unwrap_or(self.number);
+        workers[chosen].connections().fetch_add(1, Ordering::Relaxed);
+        if chosen == self.number {
+            let _ = self.adopt(None, socket, origin);
+        } else {
+            workers[chosen].send(Message::Connection(socket, origin));
+        }
+    }
+
+    /// Serves a connection that a follower passes on.
+    pub(super) fn adopt_tunnel(&mut self, tunnel: Tunnel, session: &[u8]) {
+        let mut socket = Socket::Tunnel(tunnel);
+        let term = self.server.replicated.as_ref().and_then(|it| it.leadership.term());
+        let admitted = term.zip(Handover::decode(session)).and_then(|(term, handover)| {
+            let login = self.admit_tunnel(&handover);
+            let login = login.map_err(|refusal| refuse(&mut socket, &handover.origin, &refusal));
+            Some((term, login.ok()?, handover))
+        });
+        let Some((term, login, handover)) = admitted else {
+            self.handle.connections().fetch_sub(1, Ordering::Relaxed);
+            return;
+        };
+        let Some(token) = self.adopt(Some(handover.id), socket, handover.origin.clone()) else {
+            return;
+        };
+        let Connection { socket, session, .. } = &mut self.slab[token];
+        handover.apply(session, login, term);
+        let owner = Owner::of(session.client());
+        if let Socket::Tunnel(tunnel) = socket {
+            tunnel.set_owner(owner);
+        }
+        self.note_tunnel(owner.client);
+    }
+
+    /// The login of a connection that a follower passes on, or the error that refuses it.
+    fn admit_tunnel(&self, handover: &Handover) -> Result<Option<Login>, String> {
+        let database = self.server.data.databases().find(handover.database.0.into());
+        database.ok_or("ERR DB index is out of range")?;
+        self.server.admit(&handover.origin)?;
+        Ok(handover.log_in(&self.server.acl)?)
+    }
+
+    /// Serves a new connection. `kept` is its id, if another node has given it one.
+    pub(super) fn adopt(
+        &mut self,
+        kept: Option<ClientId>,
+        mut socket: Socket,
+        origin: Origin,
+    ) -> Option<usize> {
+        let token = self.slab.vacant_key();
+        if let Err(error) = socket.register(self.poll.registry(), Token(token)) {
+            tracing::warn!(%error, "cannot watch a connection");
+            self.handle.connections().fetch_sub(1, Ordering::Relaxed);
+            return None;
+        }
+        // The connection was accepted before the shutdown began. Requests of other nodes end by
+        // themselves, with an answer.
+        let closing = self.stopping.is_some() && !matches!(origin, Origin::Node(_));
+        let choice = IdChoice { kept, node: self.server.data.replicated_node() };
+        let client = self.server.clients.add_as(choice, origin, socket.fd(), self.number);
+        if let Origin::Network { local, .. } = client.origin()
+            && kept.is_none()
+            && local.port() == self.server.config.current().forward_port
+        {
+            client.flags().note_forward_port();
+        }
+        let mut session = Session::new(client, self.server.acl.default_login());
+        if closing {
+            session.close();
+        }
+        if let Origin::Server(database) = *session.client().origin() {
+            session.serve_server();
+            session.select(database);
+        }
+        if self.server.replicated.is_some()
+            && self.server.config.current().replica_reads == ReplicaReads::Local
+            // There the node claims to be the master, so its reads must be current.
+            && !session.client().flags().is_at_forward_port()
+            && !matches!(session.client().origin(), Origin::Node(_))
+        {
+            session.read_from(ReadFrom::Local);
+        }
+        self.tokens.insert(session.client().id(), token);
+        let entry = self.slab.insert(Connection::new(socket, session));
+        assert_eq!(entry, token, "nothing was inserted in between");
+        self.slab[token].log_begin();
+        self.list(token);
+        Some(token)
+    }
+}
+
+/// Sends the error for a connection that is not served.
+fn refuse(socket: &mut Socket, origin: &Origin, refusal: &str) {
+    tracing::debug!(address = origin.peer(), reason = refusal, "client refused");
+    let mut reply = Vec::new();
+    Reply::new(&mut reply, aryavarth_resp::Protocol::Two).error(refusal);
+    let _ = socket.write(&reply);
+}

@@ -1,0 +1,309 @@
+//! The connections of a worker: lists those that are ready, sends their output, and closes them.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_connections::clients::{ClientId, Clients, ConnectionEvent, Origin};
+use aryavarth_connections::net::WorkerHandle;
+use aryavarth_connections::net::socket::Socket;
+use aryavarth_connections::session::key_wait::KeyWait;
+use mio::Poll;
+use mio::event::Event;
+use slab::Slab;
+
+use super::STEP;
+use super::connection::{BlockedOn, Connection, SENT_EARLY};
+use super::deliver::release_messages;
+use super::ready::Ready;
+use super::requests::pause_above;
+use crate::proxy::watch::ParkedWatches;
+use crate::server::Server;
+
+/// Bytes of a long output that are sent at once, about a millisecond's worth.
+const SENT_AT_ONCE: usize = 4 << 20;
+
+pub(super) struct Connections {
+    /// The number of the worker.
+    pub number: usize,
+    pub server: Arc<Server>,
+    pub handle: Arc<WorkerHandle>,
+    pub poll: Poll,
+    pub slab: Slab<Connection>,
+    pub tokens: HashMap<ClientId, usize>,
+    /// Connections to serve in this round.
+    pub ready: Ready,
+    /// Connections whose replies wait for batches.
+    awaiting: Vec<usize>,
+    /// Connections with messages to send at the end of the round.
+    pub receivers: Vec<usize>,
+    /// Connections whose commands wait for keys until a moment of the monotonic clock.
+    pub key_deadlines: BTreeSet<(Duration, usize)>,
+    /// When the shutdown began.
+    pub stopping: Option<Duration>,
+}
+
+impl Connections {
+    pub fn new(number: usize, server: Arc<Server>, poll: Poll, handle: Arc<WorkerHandle>) -> Self {
+        Connections {
+            number,
+            server,
+            handle,
+            poll,
+            slab: Slab::new(),
+            tokens: HashMap::new(),
+            ready: Ready::default(),
+            awaiting: Vec::new(),
+            receivers: Vec::new(),
+            key_deadlines: BTreeSet::new(),
+            stopping: None,
+        }
+    }
+
+    pub fn token_of(&self, client: ClientId) -> Option<usize> {
+        self.tokens.get(&client).copied()
+    }
+
+    pub fn list(&mut self, token: usize) {
+        let connection = &mut self.slab[token];
+        if !std::mem::replace(&mut connection.listed, true) {
+            self.ready.queue(connection.weight()).push(token);
+        }
+    }
+
+    /// Ends the wait of a connection, and lets it continue with its requests.
+    pub fn resume(&mut self, token: usize) {
+        let connection = &mut self.slab[token];
+        (connection.blocked_on, connection.readable) = (BlockedOn::Nothing, true);
+        connection
+            .held_invalidations
+            .release(connection.session.protocol(), &mut connection.output);
+        self.list(token);
+    }
+
+    /// Runs the request of a client again, after a fetch of its records.
+    pub fn retry(&mut self, client: ClientId) {
+        let Some(token) = self.token_of(client) else { return };
+        // Keeps `readable`: the request is already buffered, so the socket needs no extra read.
+        let readable = self.slab[token].readable;
+        self.resume(token);
+        self.slab[token].readable = readable;
+        release_messages(self, token);
+    }
+
+    /// Ends a connection, even if it waits. The round that serves it next closes it.
+    pub fn end(&mut self, token: usize, reason: &'static str) {
+        self.slab[token].end(reason);
+        self.slab[token].blocked_on = BlockedOn::Nothing;
+        self.list(token);
+    }
+
+    pub fn note_event(&mut self, token: usize, event: &Event) {
+        let Some(connection) = self.slab.get_mut(token) else { return };
+        let readable = event.is_readable() || event.is_read_closed();
+        connection.readable |= readable;
+        connection.peer_closed |= event.is_read_closed();
+        if event.is_writable() && !connection.writable {
+            connection.writable = true;
+        } else if !readable {
+            return;
+        }
+        self.list(token);
+    }
+
+    /// Serves a connection whose tunnel can be read or written.
+    pub fn note_tunnel(&mut self, client: ClientId) {
+        let Some(token) = self.token_of(client) else { return };
+        let connection = &mut self.slab[token];
+        if let Socket::Tunnel(tunnel) = &connection.socket {
+            connection.peer_closed = tunnel.has_peer_finished();
+            (connection.readable, connection.writable) = (true, true);
+        }
+        self.list(token);
+    }
+
+    /// Sends the replies that may be sent `now`. Most of a long output is left for the connection's next turn.
+    pub fn send(&mut self, token: usize, now: Duration) {
+        self.send_up_to(SENT_EARLY, token, now);
+    }
+
+    /// Sends a long output. That can take milliseconds, so the caller must look at the clock afterwards.
+    pub fn send_long(&mut self, token: usize) {
+        self.send_up_to(SENT_AT_ONCE, token, clock::monotonic());
+    }
+
+    fn send_up_to(&mut self, most: usize, token: usize, now: Duration) {
+        let Some(connection) = self.slab.get_mut(token) else { return };
+        connection
+            .output
+            .release(|queue_id| self.server.data.outcomes(queue_id), connection.session.protocol());
+        connection.note_waits(&self.server.diagnostics, &self.server.stats, self.number, now);
+        while let Some(publication) = connection.output.next_publication() {
+            self.server.publish(publication);
+        }
+        if let Some(job) = connection.postponed_job.take_if(|_| !connection.output.has_unreleased())
+        {
+            self.server.jobs.submit(*job);
+        }
+        connection.refill();
+        if connection.may_send() {
+            let before = connection.output.pending();
+            connection.flush(most, now);
+            let sent = before.saturating_sub(connection.output.pending());
+            if sent > 0 {
+                // A client that receives a large reply is not idle.
+                connection.client().touch(now);
+            }
+            connection.client().note_sent(sent);
+            if connection.client().is_replica() {
+                self.server.stats.replication().add_sent(sent as u64);
+            } else if !matches!(connection.client().origin(), Origin::Server(_)) {
+                self.server.stats.worker(self.number).sent(sent as u64);
+            }
+            // The next round sends it.
+            connection.refill();
+        }
+        for error in connection.output.take_lost() {
+            self.server.stats.worker(self.number).error(&error);
+        }
+        self.update_memory(token);
+        let connection = &mut self.slab[token];
+        let pending = connection.output.pending();
+        connection.client().report_output(pending);
+        if connection.output.is_held() && !std::mem::replace(&mut connection.awaits, true) {
+            self.awaiting.push(token);
+            self.handle.wake_on_completion();
+        }
+        let limits = connection.output_limit(self.server.config.hot());
+        // A close must not drop the reply of a committed write. It is limited, if at all, before the commit.
+        let overflows = limits.hard > 0 && connection.output.backlog() as u64 > limits.hard
+            || connection.session.has_overflowed() && pending == 0;
+        if overflows && !connection.ended {
+            note_output_limit(&self.server.clients, connection, "hard limit");
+            connection.end("output buffer limit");
+        }
+        if connection.blocked_on == BlockedOn::Output
+            && connection.output.waiting() <= pause_above(&self.server.config, connection) / 2
+        {
+            self.resume(token);
+        }
+        if self.slab[token].sends_more() {
+            self.list(token);
+        }
+        let connection = &mut self.slab[token];
+        // A node closes the connections of busy clients at each handover.
+        let finished = connection.is_finished()
+            && !(self.server.cluster.is_some() && connection.must_linger());
+        if finished {
+            ParkedWatches::park(&self.server, &mut connection.session);
+            connection.socket.finish(connection.output.may_retry());
+        }
+        if finished || (connection.ended && connection.blocked_on != BlockedOn::Job) {
+            self.close(token);
+        }
+    }
+
+    /// Sends the replies whose batches have completed.
+    pub fn send_completed(&mut self) {
+        if self.awaiting.is_empty() {
+            return;
+        }
+        // Must precede the check: batches that complete later then wake the worker.
+        self.handle.wake_on_completion();
+        let now = clock::monotonic();
+        for token in std::mem::take(&mut self.awaiting) {
+            let Some(connection) = self.slab.get_mut(token) else { continue };
+            if std::mem::replace(&mut connection.awaits, false) {
+                self.send(token, now);
+            }
+        }
+    }
+
+    /// Appends a message to the output of a connection, behind the replies that wait there.
+    pub fn append(&mut self, token: usize, write: impl FnOnce(&Server, &mut Connection)) {
+        // An earlier message may have ended it.
+        let Some(connection) = self.slab.get_mut(token) else { return };
+        if connection.ended || connection.session.is_closing() {
+            return;
+        }
+        let start = connection.output.end();
+        write(&self.server, connection);
+        if connection.ended {
+            return self.list(token);
+        }
+        if connection.output.end() == start {
+            return;
+        }
+        connection.output.replied(start, None);
+        if connection.has_long_output() {
+            self.send_long(token);
+        } else if !std::mem::replace(&mut connection.has_messages, true) {
+            self.receivers.push(token);
+        }
+    }
+
+    /// Sends the messages of this round, for about a [`STEP`].
+    pub fn send_messages(&mut self) {
+        if self.receivers.is_empty() {
+            return;
+        }
+        let now = clock::monotonic();
+        let mut receivers = std::mem::take(&mut self.receivers);
+        let mut sent = 0;
+        while sent < receivers.len() && clock::monotonic().saturating_sub(now) < STEP {
+            let token = receivers[sent];
+            sent += 1;
+            let Some(connection) = self.slab.get_mut(token) else { continue };
+            if std::mem::replace(&mut connection.has_messages, false) {
+                self.send(token, now);
+            }
+        }
+        // Reuses its memory.
+        receivers.drain(..sent);
+        receivers.append(&mut self.receivers);
+        self.receivers = receivers;
+    }
+
+    /// Removes the command of a connection from those that wait for keys, if it is one.
+    pub fn end_key_wait(&mut self, token: usize) -> Option<KeyWait> {
+        let key_wait = self.forget_key_wait(token)?;
+        self.server.data.remove_waiter(key_wait.queue_id, &key_wait.waiter);
+        Some(key_wait)
+    }
+
+    /// The same for a command that was served.
+    pub fn forget_key_wait(&mut self, token: usize) -> Option<KeyWait> {
+        let key_wait = self.slab[token].session.end_key_wait()?;
+        if let Some(moment) = key_wait.waiter.until {
+            self.key_deadlines.remove(&(moment, token));
+        }
+        Some(key_wait)
+    }
+
+    fn close(&mut self, token: usize) {
+        self.slab[token].client().unblock();
+        self.end_key_wait(token);
+        let mut connection = self.slab.remove(token);
+        connection.log_end();
+        // This also ends a job that runs for the client.
+        connection.client().mark_killed();
+        self.tokens.remove(&connection.client().id());
+        self.server.leave(&mut connection.session);
+        self.server.clients.remove(connection.client().id());
+        self.server.data.memory().change(connection.counted, 0);
+        // Lists of the worker may still contain the token.
+        self.handle.connections().fetch_sub(1, Ordering::Relaxed);
+        let client = connection.client().id();
+        let is_stopping = self.server.data.shutdown().is_requested();
+        self.server.shutdown_clients.close_or_hold(client, connection.socket, is_stopping);
+    }
+}
+
+/// Logs and counts a client that is disconnected because it reads its replies too slowly.
+pub(super) fn note_output_limit(clients: &Clients, connection: &Connection, why: &str) {
+    let (client, pending) = (connection.client().id().0, connection.output.pending());
+    tracing::warn!(client, pending, "closed: output buffer limit ({why})");
+    clients.note(ConnectionEvent::OverOutputLimit);
+}

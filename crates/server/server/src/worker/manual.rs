@@ -1,0 +1,160 @@
+//! A worker without a thread. A test or a fuzzer feeds its only connection and runs it step by
+//! step.
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::Shutdown;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_base::clock;
+use aryavarth_connections::clients::Origin;
+use aryavarth_connections::net::socket::Socket;
+use mio::Events;
+use mio::net::UnixStream as Watched;
+
+use super::connection::BlockedOn;
+use super::{Worker, prepare_workers};
+use crate::dispatch::Obstacle;
+use crate::error::{Error, Result};
+use crate::server::Server;
+
+/// Time after which a busy connection counts as hanging.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a round waits for other threads, such as the committer.
+const WAIT: Duration = Duration::from_millis(1);
+
+/// Why there is nothing to do for the connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IdleState {
+    /// It waits for more bytes.
+    Listening,
+    /// It waits for a moment to come, for a key, or for the eviction.
+    Blocked,
+    /// It is closed.
+    Closed,
+}
+
+/// A worker with one connection, and the client's end of it.
+pub(crate) struct ManualWorker {
+    worker: Worker,
+    events: Events,
+    peer: UnixStream,
+    output: Vec<u8>,
+}
+
+impl ManualWorker {
+    /// Creates the only worker of `server`.
+    pub(crate) fn new(server: &Arc<Server>) -> Result<ManualWorker> {
+        let failed = || Error::io("create an event loop");
+        let (poll, handle) = prepare_workers(&server.workers, 1)?.remove(0);
+        let worker = Worker::new(0, Arc::clone(server), poll, handle, Vec::new());
+        let (peer, socket) = UnixStream::pair().map_err(failed())?;
+        peer.set_nonblocking(true).map_err(failed())?;
+        socket.set_nonblocking(true).map_err(failed())?;
+        let mut worker = worker.map_err(failed())?;
+        let socket = Socket::Unix(Watched::from_std(socket));
+        worker.connections.place(socket, Origin::File("peer".into()));
+        Ok(ManualWorker { worker, events: Events::with_capacity(16), peer, output: Vec::new() })
+    }
+
+    /// Sends bytes, and runs the worker until it is idle.
+    ///
+    /// # Panics
+    /// If the worker does not become idle.
+    pub(crate) fn send(&mut self, mut bytes: &[u8]) -> IdleState {
+        loop {
+            match self.peer.write(bytes) {
+                Ok(sent) => bytes = &bytes[sent..],
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                // The server has closed it.
+                Err(_) => bytes = &[],
+            }
+            let idle_state = self.complete();
+            if bytes.is_empty() || idle_state != IdleState::Listening {
+                return idle_state;
+            }
+        }
+    }
+
+    /// Sends a few bytes, and has the worker evaluate them. The reply may have to wait.
+    #[cfg(test)]
+    pub(crate) fn ask(&mut self, bytes: &[u8]) {
+        self.peer.write_all(bytes).expect("a few bytes have room");
+        // The bytes may arrive with the second event.
+        (0..2).for_each(|_| self.look(Duration::ZERO));
+    }
+
+    /// The replies so far.
+    pub(crate) fn take_output(&mut self) -> Vec<u8> {
+        self.look(Duration::ZERO);
+        std::mem::take(&mut self.output)
+    }
+
+    /// Closes the client's side. Returns all replies.
+    ///
+    /// # Panics
+    /// If the worker does not become idle.
+    pub(crate) fn finish(mut self) -> (Vec<u8>, IdleState) {
+        // It fails if the server has closed it.
+        let _ = self.peer.shutdown(Shutdown::Write);
+        let idle_state = self.complete();
+        (std::mem::take(&mut self.output), idle_state)
+    }
+
+    fn complete(&mut self) -> IdleState {
+        let begun = clock::monotonic();
+        let mut wait = Duration::ZERO;
+        // One more round than seems needed: an event may be on its way.
+        for looks in 0.. {
+            self.look(wait);
+            match self.idle_state() {
+                Some(idle_state) if looks > 1 => return idle_state,
+                Some(_) => {}
+                None if self.worker.connections.ready.is_empty() => wait = WAIT,
+                None => wait = Duration::ZERO,
+            }
+            assert!(clock::monotonic().saturating_sub(begun) < TIMEOUT, "the connection hangs");
+        }
+        unreachable!("it returns or hangs")
+    }
+
+    /// Runs one round, which waits at most this long for events.
+    fn look(&mut self, longest: Duration) {
+        self.worker.poll_once(&mut self.events, longest).expect("polling for events works");
+        self.worker.server.jobs.work_off(&self.worker.server);
+        self.receive();
+    }
+
+    fn receive(&mut self) {
+        let mut buffer = [0; 16 << 10];
+        // Ends if there are no bytes, at the end, and at an error.
+        while let Ok(length @ 1..) = self.peer.read(&mut buffer) {
+            self.output.extend_from_slice(&buffer[..length]);
+        }
+    }
+
+    /// Why there is nothing to do for the connection; `None` if there is something.
+    fn idle_state(&self) -> Option<IdleState> {
+        let Some((_, connection)) = self.worker.connections.slab.iter().next() else {
+            return Some(IdleState::Closed);
+        };
+        let is_idle = !connection.listed && !connection.awaits && connection.output.pending() == 0;
+        match connection.blocked_on {
+            BlockedOn::Nothing if is_idle => Some(IdleState::Listening),
+            // Jobs have ended by now, so this is a wait for replicas.
+            BlockedOn::Job if is_idle && self.worker.server.primary.upkeep.lock().is_some() => {
+                Some(IdleState::Blocked)
+            }
+            BlockedOn::Until(_)
+            | BlockedOn::Pause(_)
+            | BlockedOn::Keys(_)
+            | BlockedOn::Obstacle(Obstacle::Eviction { .. })
+                if is_idle =>
+            {
+                Some(IdleState::Blocked)
+            }
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Messages of other threads to a worker: connections, results of jobs, and requests to stop.
+
+use std::sync::atomic::Ordering;
+
+use aryavarth_base::clock;
+use aryavarth_connections::clients::{Origin, UnblockReply};
+use aryavarth_connections::net::handle::{JobDone, Message};
+use aryavarth_connections::net::socket::Socket;
+use aryavarth_connections::stats::{Awaited, Unfinished};
+use aryavarth_keyspace::error::WRONG_LENGTH;
+use aryavarth_resp::{Reply, is_one_reply};
+
+use super::connection::BlockedOn;
+use super::deliver::release_messages;
+use super::{STEP, Worker};
+use crate::proxy::{AcceptedCall, watch};
+
+impl Worker {
+    /// Handles messages for about a [`STEP`].
+    pub(super) fn handle_messages(&mut self) {
+        let begun = clock::monotonic();
+        while let Some(message) = self.inbox.pop_front() {
+            let connections = &mut self.connections;
+            match message {
+                Message::Connection(socket, origin) => _ = connections.adopt(None, socket, origin),
+                Message::Console(socket, origin, login) => {
+                    if let Some(token) = connections.adopt(None, socket, origin) {
+                        connections.slab[token].session.serve_console(login);
+                    }
+                }
+                Message::PeerRequests { requests, from, login, protocol, database, state } => {
+                    let Some(call) = AcceptedCall::of(&self.server.parked_watches, state) else {
+                        requests.refuse(watch::LOST);
+                        continue;
+                    };
+                    connections.handle.connections().fetch_add(1, Ordering::Relaxed);
+                    let socket = Socket::PeerRequests(Box::new(requests));
+                    if let Some(token) = connections.adopt(None, socket, Origin::Node(from)) {
+                        connections.slab[token].session.serve_node(login, protocol, database);
+                        call.prepare(&mut connections.slab[token].session);
+                    }
+                }
+                Message::Tunnel(tunnel, session) => connections.adopt_tunnel(tunnel, &session),
+                Message::TunnelsReady(clients) => {
+                    clients.into_iter().for_each(|client| connections.note_tunnel(client));
+                }
+                Message::Done(done) => self.finish_job(done),
+                Message::Fetched(clients) => {
+                    clients.into_iter().for_each(|client| connections.retry(client));
+                }
+                Message::Unblock(client, reply) => self.unblock(client, reply),
+                Message::ServeWaiters(queue_id) => self.serve_waiters(queue_id),
+                Message::Refill(client) => {
+                    if let Some(token) = connections.token_of(client) {
+                        connections.list(token);
+                    }
+                }
+                Message::Kill(client) => {
+                    if let Some(token) = connections.token_of(client) {
+                        connections.end(token, "killed");
+                    }
+                }
+                Message::CheckLogins => {
+                    connections.close_revoked();
+                    self.subscription_check.begin(connections);
+                }
+                Message::Deliver(deliveries) => self.deliveries.queue.extend(deliveries),
+                Message::Resume => self.acceptor.accept_all(connections),
+                Message::Stop => self.stop(),
+            }
+            if clock::monotonic().saturating_sub(begun) >= STEP {
+                break;
+            }
+        }
+        self.deliveries.deliver(&mut self.connections);
+    }
+
+    /// Records the statistics of a command whose job has ended, and appends its reply.
+    pub(super) fn finish_job(&mut self, mut done: JobDone) {
+        if let Some(Unfinished { command, began, awaited, outcome, slow }) = done.unfinished {
+            let now = clock::monotonic();
+            let (took, stats) = (now.saturating_sub(began), self.server.stats.worker(self.number));
+            stats.ran(command, took, outcome);
+            if let Some(Awaited { kind, read_at }) = awaited {
+                stats.waited(kind, now.saturating_sub(read_at), 1);
+            }
+            self.server.diagnostics.note_time(took, || slow);
+        }
+        let Some(token) = self.connections.token_of(done.client) else { return };
+        self.connections.forget_key_wait(token);
+        let connection = &mut self.connections.slab[token];
+        connection.client().end_replica_wait();
+        // The replies of a transaction were checked one by one.
+        let is_transaction = connection.session.end_loan();
+        // A job that a kill has stopped may report that before the message of the kill arrives.
+        if connection.client().flags().killed.load(Ordering::Relaxed) {
+            return self.connections.end(token, "killed");
+        }
+        if let Some(Awaited { kind, read_at }) = connection.session.end_forwarding() {
+            let wait = clock::monotonic().saturating_sub(read_at);
+            self.server.stats.worker(self.number).waited(kind, wait, 1);
+        } else if !is_transaction && !done.reply.is_empty() && !is_one_reply(&done.reply) {
+            // As after a command on this thread. The node that ran a forwarded one has checked it.
+            tracing::error!(client = done.client.0, "closed: a stored value is malformed");
+            connection.session.close();
+            done.reply.clear();
+            let protocol = connection.session.protocol();
+            Reply::new(&mut done.reply, protocol).error(&WRONG_LENGTH.to_string());
+        }
+        if connection.blocked_on == BlockedOn::Leader && done.reply.starts_with(b"-UNKNOWN ") {
+            // Consumers of queues reconnect after the loss of a server, but an error may end them.
+            connection.session.close();
+            done.reply.clear();
+        }
+        if is_transaction && connection.session.is_receiver() {
+            self.subscription_check.add(token);
+        }
+        if done.may_retry {
+            connection.output.note_retry();
+        }
+        let (start, is_empty) = (connection.output.end(), done.reply.is_empty());
+        connection.output.append(done.reply);
+        if !connection.session.wants_reply() {
+            connection.output.truncate(start);
+            done.depends.into_iter().for_each(|batch| connection.output.depends_silently(batch));
+        } else if !is_empty {
+            connection.output.replied(start, done.depends);
+        }
+        self.connections.resume(token);
+        release_messages(&mut self.connections, token);
+    }
+
+    /// Accepts no more connections. Existing ones end after their last reply.
+    fn stop(&mut self) {
+        self.connections.stopping = Some(clock::monotonic());
+        self.acceptor.stop(self.connections.poll.registry());
+        let tokens: Vec<usize> = self.connections.slab.iter().map(|(token, _)| token).collect();
+        for token in tokens {
+            let client = self.connections.slab[token].client();
+            if self.server.data.is_sharded() && client.unblock() {
+                self.unblock(client.id(), UnblockReply::Stopping);
+            }
+            // Requests of other nodes end by themselves, with an answer.
+            if !matches!(self.connections.slab[token].socket, Socket::PeerRequests(_)) {
+                self.connections.slab[token].stop_waiting();
+                self.connections.slab[token].session.close();
+                self.connections.list(token);
+            }
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Closes the connections whose login or permission a change of users has revoked.
+
+use std::sync::Arc;
+
+use aryavarth_acl::{AclStore, User};
+use aryavarth_connections::session::Session;
+use aryavarth_keyspace::Sender;
+
+use super::connection::BlockedOn;
+use super::connections::Connections;
+use crate::cluster_wide::revocation::{has_deleted_own_user, is_revoked};
+use crate::command::registry;
+use crate::jobs::{Class, Purpose};
+
+impl Connections {
+    pub(super) fn close_revoked(&mut self) {
+        let tokens: Vec<usize> = self.slab.iter().map(|(token, _)| token).collect();
+        for token in tokens {
+            let connection = &mut self.slab[token];
+            let session = &mut connection.session;
+            // Only the leader knows the present user of a connection that was passed on.
+            if session.tunnel().is_some() || session.sender().is_trusted() || session.needs_login()
+            {
+                continue;
+            }
+            let acl = &self.server.acl;
+            let replicated = self.server.replicated.as_ref();
+            let awaits_reply = connection.blocked_on == BlockedOn::Job;
+            let job = awaits_reply.then(|| self.server.jobs.purpose_of(session.client().id()));
+            // Before the session forgets its earlier rules.
+            let is_job_lost = job.flatten().is_some_and(|job| has_lost_job(acl, session, job));
+            // For other senders, another node has checked the password.
+            let must_end = session.refresh_user(acl).is_none()
+                || session.sender() == Sender::Client
+                    && is_revoked(acl, replicated, session.client(), &mut session.login().clone());
+            if must_end && awaits_reply && has_deleted_own_user(session.client()) {
+                session.close();
+            } else if must_end || is_job_lost || has_lost_stream(session) {
+                self.end(token, "login or permission revoked");
+            }
+        }
+    }
+}
+
+/// Whether the user is deleted, or has lost a permission that the client's job may use.
+pub(super) fn has_lost_job(acl: &AclStore, session: &Session, job: Purpose) -> bool {
+    // The session keeps the rules with which the job was admitted, or wider ones.
+    let (admitted, mut login) = (session.user(), session.login().clone());
+    let is_kept = |user: &Arc<User>| {
+        Arc::ptr_eq(user, admitted) || user.permits_as_before(admitted, job.command)
+    };
+    job.class != Class::Administration
+        && !session.sender().is_trusted()
+        && !login.user(acl).is_some_and(is_kept)
+}
+
+/// Whether the client receives a stream, such as `MONITOR`, and has lost the permission for it.
+fn has_lost_stream(session: &Session) -> bool {
+    let may_run_any = |names: &[&str]| {
+        registry::all().filter(|command| names.contains(&command.full_name)).any(|command| {
+            let words = [command.full_name];
+            session.user().permits(command, &words[..], session.database()).is_ok()
+        })
+    };
+    session.client().is_monitor() && !may_run_any(&["monitor"])
+        || session.has_transfer() && !may_run_any(&["psync", "sync"])
+}

@@ -1,0 +1,129 @@
+//! Ends subscriptions that are no longer allowed here: users may have lost permissions, and shards may
+//! have moved.
+//!
+//! A client can have a million subscriptions. So a check goes on in each round for about a [`STEP`].
+
+use aryavarth_acl::AclStore;
+use aryavarth_base::clock;
+use aryavarth_connections::clients::{Kind, Subscription};
+use aryavarth_connections::notify::Notifier;
+use aryavarth_keyspace::Data;
+use aryavarth_node::Authority;
+use aryavarth_resp::Reply;
+use aryavarth_topology::Slot;
+
+use super::STEP;
+use super::connection::Connection;
+use super::connections::Connections;
+use crate::command::pubsub::confirm;
+
+/// Maximum number of subscriptions that are checked between two looks at the clock.
+const AT_ONCE: usize = 64;
+
+/// The subscriptions that a worker has yet to check.
+#[derive(Debug, Default)]
+pub(super) struct SubscriptionCheck {
+    /// The generation of the ACL rules for the last check of permissions.
+    generation: u64,
+    /// Whether permissions have changed, too.
+    has_new_rules: bool,
+    /// Connections that are not checked, or only in part.
+    tokens: Vec<usize>,
+    /// The last subscription that was checked, of the last of these connections.
+    last: Option<Subscription>,
+}
+
+impl SubscriptionCheck {
+    pub fn is_finished(&self) -> bool {
+        self.tokens.is_empty()
+    }
+
+    /// Begins a check if permissions have changed, or shards may have moved.
+    pub fn begin(&mut self, connections: &Connections) {
+        let server = &connections.server;
+        let generation = server.acl.generation();
+        let has_new_rules = self.generation != generation;
+        let has_shard_channels =
+            server.data.is_sharded() && server.notifier.registry().len(Kind::Shard) > 0;
+        let is_due = has_shard_channels && self.is_finished();
+        if !has_new_rules && !is_due {
+            return;
+        }
+        let receivers = connections.slab.iter().filter(|(_, it)| it.session.is_receiver());
+        let tokens = receivers.map(|(token, _)| token).collect();
+        *self = SubscriptionCheck { generation, has_new_rules, tokens, last: None };
+    }
+
+    /// Checks a connection that may have missed a check, as it had lent its subscriptions.
+    pub fn add(&mut self, token: usize) {
+        self.has_new_rules = true;
+        self.tokens.insert(0, token);
+    }
+
+    /// Continues the check.
+    pub fn advance(&mut self, connections: &mut Connections) {
+        if self.is_finished() {
+            return;
+        }
+        let begun = clock::monotonic();
+        while let Some(token) = self.tokens.last().copied() {
+            self.last = self.check_some(connections, token);
+            if self.last.is_none() {
+                self.tokens.pop();
+            }
+            if clock::monotonic().saturating_sub(begun) >= STEP {
+                return;
+            }
+        }
+    }
+
+    /// Checks the next subscriptions of a connection. Returns the last one, if more may follow.
+    fn check_some(&self, connections: &mut Connections, token: usize) -> Option<Subscription> {
+        let connection = connections.slab.get_mut(token)?;
+        let subscriptions = connection.session.subscriptions()?;
+        let mut next: Vec<Subscription> =
+            subscriptions.after(self.last.as_ref()).take(AT_ONCE).collect();
+        if self.has_new_rules && !may_receive(&connections.server.acl, connection, &next) {
+            connection.end("permissions for its channels were withdrawn");
+            connections.list(token);
+            return None;
+        }
+        for (kind, name) in &next {
+            if *kind == Kind::Shard && is_led_elsewhere(&connections.server.data, name) {
+                connections
+                    .append(token, |server, it| end_moved_subscription(&server.notifier, it, name));
+            }
+        }
+        if next.len() < AT_ONCE { None } else { next.pop() }
+    }
+}
+
+/// Ends the subscription to a channel whose shard another node leads now. The client has to
+/// subscribe there.
+fn end_moved_subscription(notifier: &Notifier, connection: &mut Connection, name: &[u8]) {
+    let session = &mut connection.session;
+    let left = notifier.unsubscribe(session, Kind::Shard, name);
+    let mut reply = Reply::new(connection.output.buffer(), session.protocol());
+    confirm(&mut reply, "sunsubscribe", Some(name), left);
+}
+
+/// Whether the user may still have these subscriptions.
+fn may_receive(
+    acl: &AclStore,
+    connection: &mut Connection,
+    subscriptions: &[Subscription],
+) -> bool {
+    // The connection of a deleted user is closed for that reason.
+    let Some(user) = connection.session.refresh_user(acl) else { return true };
+    let is_allowed =
+        |(kind, name): &Subscription| user.permits_channel(name, *kind == Kind::Pattern);
+    user.is_unrestricted() || subscriptions.iter().all(is_allowed)
+}
+
+fn is_led_elsewhere(data: &Data, channel: &[u8]) -> bool {
+    let Some(cluster) = data.cluster().filter(|_| data.is_sharded()) else {
+        return false;
+    };
+    let Some(shard) = cluster.shards.slots().shard_of(Slot::of(channel)) else { return false };
+    matches!(cluster.shards.of(shard).authority(), Authority::Elsewhere(_) | Authority::Absent)
+}

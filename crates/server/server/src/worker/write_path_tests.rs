@@ -1,0 +1,372 @@
+//! Random commands on a server whose log accepts, refuses and loses batches at random. The replies
+//! to successful commands must equal those of a server that ran only these commands.
+//!
+//! ```text
+//!  commands ─▶ server ─▶ batches ─▶ committed │ refused │ lost, and found later or not
+//!      └── all but those that failed ─▶ a single server ─▶ the same replies
+//! ```
+
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use aryavarth::disk::sim::SimDisk;
+use aryavarth::{Durability, Term, WriteBatch};
+use aryavarth_connections::tls::{self, Tls};
+use aryavarth_node::Start;
+use aryavarth_replication::Chain;
+use aryavarth_settings::{Config, Sources};
+use aryavarth_write_path::{
+    Accepted, BatchError, BatchNumber, Log, Order, Proposed, QueueId, Readiness, Routing,
+    WriteQueues,
+};
+use proptest::prelude::*;
+use proptest::sample::select;
+
+use crate::server::Server;
+use crate::startup::assemble;
+use crate::worker::ManualWorker;
+
+/// `K` stands for a key and `V` for a value.
+const COMMANDS: &[&str] = &[
+    "SET K V",
+    "SET K V",
+    "SET K V NX",
+    "SET K V XX GET",
+    "SET K V KEEPTTL",
+    "SET K V PXAT 99999999999999",
+    "GET K",
+    "GETDEL K",
+    "GETSET K V",
+    "GETEX K PERSIST",
+    "APPEND K V",
+    "STRLEN K",
+    "INCR K",
+    "INCR K",
+    "DECRBY K 7",
+    "INCRBYFLOAT K 0.5",
+    "SETRANGE K 3 V",
+    "SETBIT K 9 1",
+    "BITFIELD K INCRBY u4 2 3",
+    "BITOP XOR K K K",
+    "MSET K V K V",
+    "MSETNX K V K V",
+    "MGET K K K",
+    "DEL K K",
+    "EXISTS K K K",
+    "COPY K K REPLACE",
+    "COPY K K DB 1 REPLACE",
+    "MOVE K 1",
+    "RENAME K K",
+    "RENAMENX K K",
+    "PEXPIREAT K 99999999999999",
+    "PEXPIREAT K 1",
+    "PEXPIRETIME K",
+    "PERSIST K",
+    "DBSIZE",
+    "MULTI",
+    "EXEC",
+    "EXEC",
+    "DISCARD",
+    "WATCH K",
+    "UNWATCH",
+];
+const KEYS: [&str; 4] = ["a", "b", "c", "d"];
+const VALUES: [&str; 4] = ["1", "20", "x", "yz"];
+
+/// What happens to a batch that the log has accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fate {
+    Committed,
+    Refused,
+    /// The server that proposed it never hears whether it was logged.
+    Lost {
+        logged: bool,
+    },
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    /// Sends these at once.
+    Ask(Vec<String>),
+    /// As many batches come to their end.
+    End(usize, Fate),
+    /// From now on the log takes batches, or none.
+    Open(bool),
+    /// Another server writes, if this one has lost the lead.
+    Elsewhere(&'static str, &'static str),
+}
+
+fn command() -> impl Strategy<Value = String> {
+    let words = prop::collection::vec((select(&KEYS[..]), select(&VALUES[..])), 3);
+    (select(COMMANDS), words).prop_map(|(command, words)| {
+        let mut words = words.iter();
+        let mut last = "";
+        let fill = command.split(' ').map(|word| match word {
+            "K" => {
+                let (key, value) = words.next().expect("no command has more keys");
+                last = value;
+                *key
+            }
+            "V" => last,
+            word => word,
+        });
+        fill.collect::<Vec<_>>().join(" ")
+    })
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let lost = any::<bool>().prop_map(|logged| Fate::Lost { logged });
+    let fate = prop_oneof![8 => Just(Fate::Committed), 1 => Just(Fate::Refused), 2 => lost];
+    prop_oneof![
+        12 => prop::collection::vec(command(), 1..5).prop_map(Step::Ask),
+        6 => (1usize..4, fate).prop_map(|(count, fate)| Step::End(count, fate)),
+        1 => prop::bool::weighted(0.8).prop_map(Step::Open),
+        1 => (select(&KEYS[..]), select(&VALUES[..])).prop_map(|(key, value)| Step::Elsewhere(key, value)),
+    ]
+}
+
+/// The log, whose batches wait for the test.
+struct Whim {
+    window: Option<usize>,
+    flying: Mutex<Flying>,
+}
+
+#[derive(Default)]
+struct Flying {
+    /// Those without a batch were not taken.
+    batches: VecDeque<(BatchNumber, Option<Arc<Proposed>>)>,
+    takes_none: bool,
+    /// The batches of this one fail from now on.
+    broken: Option<Chain>,
+}
+
+impl Whim {
+    fn flying(&self) -> MutexGuard<'_, Flying> {
+        self.flying.lock().unwrap()
+    }
+}
+
+impl Log for Whim {
+    fn propose(&self, proposed: &Arc<Proposed>) -> Result<Accepted, BatchError> {
+        let mut flying = self.flying();
+        if flying.takes_none {
+            return Err(BatchError::NotLed);
+        }
+        flying.batches.push_back((proposed.number, Some(Arc::clone(proposed))));
+        Ok(Accepted::InFlight)
+    }
+
+    fn complete_after(&self, number: BatchNumber) {
+        self.flying().batches.push_back((number, None));
+    }
+
+    fn order(&self) -> Order {
+        Order::WithoutGaps
+    }
+
+    fn window(&self) -> Option<usize> {
+        self.window
+    }
+}
+
+/// A batch. An empty one gives its number to the first batch of the next chain.
+type Place = (Chain, BatchNumber);
+
+/// What was sent, in the order in which it took effect.
+enum Said {
+    /// To the server, which evaluated it into this batch.
+    Here(String, Place),
+    /// To another, in whose log this is found.
+    Elsewhere(WriteBatch),
+}
+
+struct World {
+    log: Arc<Whim>,
+    server: Arc<Server>,
+    client: ManualWorker,
+    term: Term,
+    said: Vec<Said>,
+    /// Batches that are in the store.
+    logged: Vec<Place>,
+}
+
+fn server(log: Option<Arc<Whim>>) -> Arc<Server> {
+    let mut config = Config::default();
+    config.dir = PathBuf::from("/store");
+    config.durability = Durability::Os;
+    config.io_threads = 1;
+    let tls = Tls::new(tls::load(&config).unwrap());
+    let disk = Arc::new(SimDisk::new());
+    let (mut server, _) = assemble(disk, config, &Sources::default(), tls, &Start::Resume).unwrap();
+    if let Some(log) = log {
+        Arc::get_mut(&mut Arc::get_mut(&mut server).unwrap().data)
+            .unwrap()
+            .replace_queues(WriteQueues::new(Routing::One, [log as Arc<dyn Log>]));
+    }
+    server
+}
+
+impl World {
+    fn new(window: Option<usize>) -> World {
+        let log = Arc::new(Whim { window, flying: Mutex::default() });
+        let server = server(Some(Arc::clone(&log)));
+        let client = ManualWorker::new(&server).unwrap();
+        World { log, server, client, term: Term(1), said: Vec::new(), logged: Vec::new() }
+    }
+
+    fn take(&mut self, step: &Step) {
+        match step {
+            Step::Ask(commands) => self.ask(commands),
+            Step::End(count, fate) => (0..*count).for_each(|_| self.end(*fate)),
+            Step::Open(open) => self.log.flying().takes_none = !open,
+            Step::Elsewhere(key, value) => self.write_elsewhere(key, value),
+        }
+    }
+
+    /// As in a cluster, clients wait until all batches of an earlier term have completed.
+    fn ask(&mut self, commands: &[String]) {
+        let mut state = self.server.data.lock_queue(QueueId::FIRST);
+        if state.lead(self.term) == Readiness::Pending {
+            return;
+        }
+        let batch = (state.chain(), state.open_batch().number);
+        drop(state);
+        self.said.extend(commands.iter().map(|command| Said::Here(command.clone(), batch)));
+        self.client.ask(lines(commands).as_bytes());
+    }
+
+    /// The oldest batch comes to its end.
+    fn end(&mut self, fate: Fate) {
+        let mut flying = self.log.flying();
+        let Some((number, batch)) = flying.batches.pop_front() else { return };
+        let queue = self.server.data.queues_for_tests().of(QueueId::FIRST);
+        if let Some(proposed) = batch {
+            let fate = match fate {
+                // What comes after a batch that is missing is refused.
+                _ if flying.broken == Some(proposed.chain) => Fate::Refused,
+                fate => fate,
+            };
+            if matches!(fate, Fate::Committed | Fate::Lost { logged: true }) {
+                self.server.data.store_for_tests().write_unsynced(&proposed.batch).unwrap();
+                self.logged.push((proposed.chain, number));
+            } else {
+                flying.broken = Some(proposed.chain);
+            }
+            drop(flying);
+            let error = match fate {
+                Fate::Committed => None,
+                Fate::Refused => Some(BatchError::NotLed),
+                Fate::Lost { .. } => Some(BatchError::Undecided("no node answered".to_owned())),
+            };
+            if let Some(error) = error {
+                queue.refused(number, error);
+            }
+        } else {
+            drop(flying);
+        }
+        queue.completed(number);
+    }
+
+    fn write_elsewhere(&mut self, key: &str, value: &str) {
+        let mut state = self.server.data.lock_queue(QueueId::FIRST);
+        if !state.is_quiet() {
+            return;
+        }
+        // A term of another server.
+        self.term.0 += 1;
+        assert_eq!(state.lead(self.term), Readiness::Ready);
+        let mut batch = WriteBatch::new();
+        batch.set(key, value);
+        self.server.data.store_for_tests().write_unsynced(&batch).unwrap();
+        self.said.push(Said::Elsewhere(batch));
+    }
+
+    fn is_quiet(&self) -> bool {
+        let is_quiet = self.server.data.is_quiet(QueueId::FIRST);
+        is_quiet && self.log.flying().batches.is_empty()
+    }
+
+    fn finish(mut self) {
+        self.log.flying().takes_none = false;
+        self.end_all();
+        let looks =
+            KEYS.iter().flat_map(|key| [format!("GET {key}"), format!("PEXPIRETIME {key}")]);
+        let last = ["DISCARD", "DBSIZE", "SET last x"].map(str::to_owned);
+        let last: Vec<String> = last.into_iter().chain(looks).collect();
+        self.ask(&last);
+        self.end_all();
+        self.compare(last.len());
+    }
+
+    fn end_all(&mut self) {
+        while !self.is_quiet() {
+            self.server.data.propose_all();
+            self.end(Fate::Committed);
+        }
+    }
+
+    /// Compares all replies, of which none of the last so many may be that something failed.
+    fn compare(mut self, last: usize) {
+        let output = self.client.take_output();
+        let mut replies = &*output;
+        let alone = server(None);
+        let mut other = ManualWorker::new(&alone).unwrap();
+        let mut notify = |command: &str| {
+            other.ask(lines(&[command]).as_bytes());
+            other.take_output()
+        };
+        for (number, said) in self.said.iter().enumerate() {
+            let (command, batch) = match said {
+                Said::Here(command, batch) => (command.as_str(), batch),
+                Said::Elsewhere(batch) => {
+                    alone.data.store_for_tests().write_unsynced(batch).unwrap();
+                    continue;
+                }
+            };
+            let has_failed = replies.starts_with(b"-TRYAGAIN") || replies.starts_with(b"-UNKNOWN");
+            // A key may have been touched by what failed.
+            let is_given_up = command == "EXEC" && replies.starts_with(b"*-1\r\n");
+            if has_failed || is_given_up {
+                assert!(number < self.said.len() - last, "{command} failed");
+                let end = memchr::memmem::find(replies, b"\r\n").unwrap() + 2;
+                replies = &replies[end..];
+                if has_failed && self.logged.contains(batch) {
+                    notify(command);
+                } else if command == "EXEC" {
+                    notify("DISCARD");
+                }
+                continue;
+            }
+            let expected = notify(command);
+            assert!(
+                replies.starts_with(&expected),
+                "{command}: {:?} instead of {:?}",
+                String::from_utf8_lossy(&replies[..replies.len().min(expected.len() + 20)]),
+                String::from_utf8_lossy(&expected),
+            );
+            replies = &replies[expected.len()..];
+        }
+        assert!(replies.is_empty(), "{} bytes too many", replies.len());
+    }
+}
+
+fn lines(commands: &[impl AsRef<str>]) -> String {
+    commands.iter().map(|command| format!("{}\r\n", command.as_ref())).collect()
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn who_is_answered_sees_what_was_logged_and_nothing_else(
+        window in select(vec![None, Some(2)]),
+        steps in prop::collection::vec(step(), 1..60),
+    ) {
+        let mut world = World::new(window);
+        for step in &steps {
+            world.take(step);
+        }
+        world.finish();
+    }
+}

@@ -1,0 +1,172 @@
+//! Passwords, copies of the data, and the log: what clients must not guess, read or forge.
+
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::chown;
+use std::time::{Duration, Instant};
+
+use aryavarth_acl::{Attempt, DelayedError};
+use aryavarth_base::clock;
+use aryavarth_resp::{Value, cmd};
+use aryavarth_testkit::{TestServer, eventually};
+use socket2::{Domain, Socket, Type};
+
+use super::process::{Client, Server, TIMEOUT, words};
+use crate::embedded::Embedded;
+
+/// A connection from an address of this machine.
+fn connect_from(address: [u8; 4], port: u16) -> Socket {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    socket.bind(&SocketAddr::from((address, 0)).into()).unwrap();
+    socket.connect(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into()).unwrap();
+    socket.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
+    socket
+}
+
+/// Sends wrong passwords over many connections for some time. Returns how many were checked, and in how many
+/// whole seconds.
+fn guesses(port: u16, addresses: u8) -> (usize, usize) {
+    const WRONG: &str = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
+    const CONNECTIONS: u8 = 120;
+    let mut sockets: Vec<Socket> = (0..CONNECTIONS)
+        .map(|number| connect_from([127, 0, addresses, 1 + number % addresses], port))
+        .collect();
+    let (began, mut read) = (Instant::now(), 0);
+    for (number, socket) in sockets.iter_mut().enumerate() {
+        let guesses: String = (0..100).map(|guess| format!("AUTH {number}-{guess}\r\n")).collect();
+        socket.write_all(guesses.as_bytes()).unwrap();
+    }
+    while began.elapsed() < Duration::from_secs(2) || read < 3 * WRONG.len() {
+        assert!(began.elapsed() < TIMEOUT, "not even the free guesses were checked");
+        for socket in &mut sockets {
+            read += socket.read(&mut [0; 10_000]).unwrap_or(0);
+        }
+    }
+    (read / WRONG.len(), began.elapsed().as_secs() as usize)
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn many_connections_and_addresses_do_not_allow_many_guesses() {
+    let server = Server::start(&["--requirepass", "secret"]);
+    // Three are free for each address. Then there are ten a second.
+    let (of_one, seconds) = guesses(server.port(), 1);
+    assert!(of_one <= 20 + 10 * seconds, "{of_one} guesses from one address in {seconds} s");
+    // A hundred a second, from all addresses.
+    let (of_many, seconds) = guesses(server.port(), 60);
+    assert!(
+        of_many <= 60 * 3 + 50 + 100 * seconds,
+        "{of_many} guesses from 60 addresses in {seconds} s"
+    );
+    // The right password still works.
+    assert!(server.connect().ask(&words("AUTH secret")).unwrap().is_ok());
+}
+
+#[test]
+fn a_client_with_a_wrong_password_does_not_stop_others_at_its_address() {
+    let host = Embedded::start(TestServer::new().with_port().set("requirepass", "secret"));
+    let connect = || Client::connect(host.port());
+    let logs_in = |password: &str| connect().ask(&cmd("AUTH").arg(password)).unwrap().is_ok();
+    for guess in ["0", "1", "2", "3", "outdated"] {
+        assert!(!logs_in(guess));
+    }
+    assert!(logs_in("secret"));
+    let unpaused = clock::monotonic();
+    assert!(!logs_in("outdated"));
+    let outdated: Vec<Client> = (0..30).map(|_| connect()).collect();
+    for client in &outdated {
+        client.stream().write_all(&b"AUTH outdated\r\n".repeat(100)).unwrap();
+    }
+    assert!(logs_in("secret"));
+    // Any pause since that moment would delay this login.
+    let right =
+        Attempt { address: Ipv4Addr::LOCALHOST.into(), user: b"default", password: b"secret" };
+    let logins = &host.server().acl.failed_logins;
+    assert_eq!(logins.wait(&right, unpaused, &mut DelayedError::default(), || true), None);
+    // Otherwise the shutdown would wait for their replies.
+    let mut operator = host.client();
+    operator.call(&[b"AUTH", b"secret"]);
+    operator.call(&[b"CLIENT", b"KILL", b"TYPE", b"normal"]);
+}
+
+#[test]
+fn each_way_to_log_in_is_slowed_down() {
+    for (before, login) in
+        [("PING", "HELLO 2 AUTH default"), ("MULTI", "AUTH"), ("AUTH secret", "AUTH default")]
+    {
+        let server = Server::start(&["--requirepass", "secret"]);
+        let began = Instant::now();
+        for guess in 0..8 {
+            let mut client = server.connect();
+            for line in ["AUTH secret", before, &format!("{login} {guess}")] {
+                client.ask(&words(line)).unwrap();
+            }
+        }
+        assert!(began.elapsed() >= Duration::from_millis(400), "{before}, {login}");
+    }
+}
+
+#[test]
+fn the_list_of_processes_shows_no_password() {
+    let server = Server::start(&["--requirepass", "hunter2", "--sentinel-password=hunter3"]);
+    let line = server.command_line();
+    assert!(line.contains("--dir") && !line.contains("hunter"), "{line}");
+    assert!(server.connect().ask(&words("AUTH hunter2")).unwrap().is_ok());
+}
+
+#[test]
+fn other_users_can_read_no_copy_of_the_data() {
+    let (backups, copies) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let server = Server::start(&["--backup-to", &format!("file://{}", backups.path().display())]);
+    let mut client = server.connect();
+    for line in ["SET key secret", "SAVE", &format!("BGSAVE TO {}/new", copies.path().display())] {
+        assert!(!matches!(client.ask(&words(line)).unwrap(), Value::Error(_)), "{line}");
+    }
+    for directory in [&*server.store(), backups.path(), copies.path()] {
+        let files = |mode: &str| {
+            let mut find = std::process::Command::new("find");
+            find.arg(directory).args(["-type", "f", "-size", "+0", "-perm", mode]);
+            String::from_utf8(find.output().unwrap().stdout).unwrap()
+        };
+        eventually("the files are written", || files("/400").lines().count() >= 2);
+        assert_eq!(files("/077"), "");
+    }
+}
+
+#[test]
+fn no_client_can_add_a_line_to_the_log() {
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    let forged = "x\n2026-12-22T00:00:00Z  INFO forged\r\u{2028}forged";
+    for script in [
+        "return redis.log(redis.LOG_WARNING, ARGV[1])",
+        "return redis.log(redis.LOG_WARNING, 'a', ARGV[1], 'b')",
+        "error(ARGV[1])",
+    ] {
+        assert!(client.ask(&cmd("EVAL").arg(script).arg("0").arg(forged)).is_some());
+    }
+    client.ask(&cmd("CONFIG").arg("SET").arg("dir").arg(forged));
+    client.ask(&cmd("BGSAVE").arg("TO").arg(format!("/dev/null/{forged}")));
+    let log = server.log();
+    assert!(log.contains("forged"), "{log}");
+    assert!(log.lines().all(|line| !line.trim_start().starts_with("forged")), "{log}");
+    assert!(!log.contains("\n2026-12-22T00:00:00Z") && !log.contains(['\r', '\u{2028}']), "{log}");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn no_backup_goes_into_a_directory_of_another_user() {
+    let server = Server::start(&[]);
+    let scratch = tempfile::tempdir().unwrap();
+    let foreign = scratch.path().join("foreign");
+    std::fs::create_dir(&foreign).unwrap();
+    chown(&foreign, Some(12_345), None).unwrap();
+    let mut client = server.connect();
+    client.ask(&words("SET key secret"));
+    for directory in [foreign.clone(), foreign.join("new")] {
+        let request = cmd("BGSAVE").arg("TO").arg(directory.to_str().unwrap());
+        let reply = client.ask(&request);
+        assert!(matches!(&reply, Some(Value::Error(_))), "{directory:?}: {reply:?}");
+    }
+    assert_eq!(foreign.read_dir().unwrap().count(), 0);
+}

@@ -1,0 +1,119 @@
+//! The server that a script talks to, in this process.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth_connections::clients::ClientId;
+use aryavarth_node::Start;
+use aryavarth_server::{Server, start_node, start_node_on};
+use aryavarth_settings::{Config, Sources, Switch};
+use aryavarth_testkit::{TestServer, eventually, free_port};
+use aryavarth_topology::{META_GROUP, ReplicationFactor, ShardCount, Sharding};
+
+use crate::embedded::Embedded;
+use crate::test_disk::TestDisk;
+
+/// A directory and, once something is asked of it, a server on it.
+pub struct Host {
+    embedded: Embedded,
+    start: Start,
+    disk: Arc<TestDisk>,
+}
+
+impl Host {
+    /// Nothing yet.
+    pub fn new() -> Host {
+        let setup = TestServer::new().set("durability", "os");
+        let directory = setup.path().display().to_string();
+        Host {
+            embedded: Embedded::new(setup.set("dir", directory)),
+            start: Start::Resume,
+            disk: TestDisk::new(),
+        }
+    }
+
+    /// Changes a setting of the server to be started.
+    pub fn set(&mut self, name: &str, value: &str) {
+        assert!(self.embedded.running().is_none(), "!config {name} comes after the first command");
+        let value = value.replace("{dir}", &self.embedded.path().display().to_string());
+        self.embedded.configure(name, value);
+    }
+
+    /// Has the server be a node; with a number of shards, one that founds a cluster.
+    pub fn cluster(&mut self, shards: Option<u16>) {
+        self.set("cluster", "yes");
+        // The maximum, so that a pause of the machine ends no lease.
+        self.set("cluster-timeout", "10s");
+        self.set("peer-address", &format!("127.0.0.1:{}", free_port("127.0.0.1")));
+        self.set("announce-address", "node-1.example:7001");
+        if let Some(shards) = shards {
+            let shards = ShardCount::new(shards).unwrap();
+            let shards = Sharding::Fixed(shards);
+            self.start = Start::Found { shards, factor: ReplicationFactor::Three };
+        }
+    }
+
+    /// Where the server listens. It is started if it is not running.
+    pub fn socket(&mut self) -> PathBuf {
+        if self.embedded.running().is_none() {
+            let start = |config: Config, sources: &Sources| match config.cluster {
+                Switch::No => start_node_on(self.disk.clone(), config, sources, Start::Resume),
+                // A node takes its time from the cluster.
+                Switch::Yes => start_node(config, sources, self.start.clone()),
+            };
+            self.embedded
+                .launch(Sources::default(), start)
+                .unwrap_or_else(|error| panic!("{error}"));
+            if matches!(self.start, Start::Found { .. }) {
+                await_leaders(self.embedded.server());
+            }
+        }
+        self.embedded.socket().to_owned()
+    }
+
+    /// Lets time pass, for keys and for background work.
+    pub fn sleep(&self, span: Duration) {
+        if let Some(running) = self.embedded.running() {
+            eventually("all deadlines are known", || !running.server().notifier.awaits_scan());
+        }
+        self.disk.advance(span);
+        std::thread::sleep(span);
+    }
+
+    /// The clients whose commands wait for keys.
+    pub fn blocked(&self) -> Vec<ClientId> {
+        let Some(running) = self.embedded.running() else { return Vec::new() };
+        let clients = running.server().clients.all();
+        clients.iter().filter(|it| it.is_blocked()).map(|it| it.id()).collect()
+    }
+
+    /// Waits until a client that is not one of `blocked` waits for a key.
+    pub fn await_other_than(&self, blocked: &[ClientId]) {
+        eventually("the command waits for a key", || {
+            self.blocked().iter().any(|it| !blocked.contains(it))
+        });
+    }
+
+    /// Waits until `BGSAVE` has finished.
+    pub fn await_saved(&self) {
+        eventually("BGSAVE finishes", || !self.embedded.server().checkpoints.is_under_way());
+    }
+
+    /// Ends the server as an operator would.
+    pub fn stop(&mut self) {
+        self.embedded.stop().unwrap_or_else(|error| panic!("{error}"));
+    }
+}
+
+/// Waits until a node that is alone in its cluster leads all shards, and knows it.
+fn await_leaders(server: &Server) {
+    let cluster = server.cluster.as_ref().unwrap();
+    let leads_all = || {
+        let shards = cluster.shards.slots().map().map_or(usize::MAX, |shards| shards.count());
+        let view = cluster.views.newest();
+        let known = view.leaders.keys().filter(|shard| **shard != META_GROUP).count();
+        cluster.shards.led().count() == shards && known == shards
+    };
+    eventually("all shards have a leader", leads_all);
+}

@@ -1,0 +1,130 @@
+//! A small change appends little to the log, whatever the type and the size of the value.
+
+use std::collections::BTreeSet;
+
+use aryavarth_testkit::{Connection, Reply, TestServer};
+
+use crate::cost_table::{MAX_BYTES, Section, Subject, TABLE, execute, sections};
+
+/// Measured operations of each row and size.
+const OPERATIONS: u64 = 32;
+
+/// Names from the reply of `COMMAND`, such as `get` and `xgroup|create`.
+#[derive(Default)]
+struct Commands {
+    with_keys: BTreeSet<String>,
+    writing: BTreeSet<String>,
+}
+
+impl Commands {
+    fn of_server() -> Commands {
+        let (server, mut commands) = (TestServer::new().start(), Commands::default());
+        commands.add(&server.client().ask(&["COMMAND"]).unwrap());
+        commands
+    }
+
+    fn add(&mut self, entries: &Reply) {
+        for entry in items(entries) {
+            let [Reply::Bulk(name), _, flags, .., keys, subcommands] = items(entry) else {
+                panic!("not a command: {entry:?}");
+            };
+            let name = String::from_utf8_lossy(name).into_owned();
+            if items(flags).contains(&Reply::Simple("write".to_owned())) {
+                self.writing.insert(name.clone());
+            }
+            if !items(keys).is_empty() {
+                self.with_keys.insert(name);
+            }
+            self.add(subcommands);
+        }
+    }
+
+    fn writes(&self, command: &str) -> bool {
+        names(command).iter().any(|name| self.writing.contains(name))
+    }
+}
+
+fn items(reply: &Reply) -> &[Reply] {
+    let Reply::Array(items) = reply else { panic!("not an array: {reply:?}") };
+    items
+}
+
+/// The name of a line as a command, and as a subcommand.
+fn names(command: &str) -> [String; 2] {
+    [1, 2].map(|words| command.split(' ').take(words).collect::<Vec<_>>().join("|").to_lowercase())
+}
+
+/// The bytes that all writes have appended.
+fn log_size(client: &mut Connection) -> u64 {
+    let Ok(Reply::Bulk(info)) = client.ask(&["INFO", "persistence"]) else { panic!("no INFO") };
+    let info = String::from_utf8(info).unwrap();
+    info.split_once("aryavarth_appended_bytes:").unwrap().1.lines().next().unwrap().parse().unwrap()
+}
+
+/// The average bytes of each command of a row. Each command is a batch of its own.
+fn appended(client: &mut Connection, subject: &mut Subject, row: &[&str]) -> Vec<u64> {
+    let (mut samples, mut before) = (vec![Vec::new(); row.len()], log_size(client));
+    for _ in 0..OPERATIONS {
+        for (line, samples) in subject.next_operation(row).into_iter().zip(&mut samples) {
+            execute(client, &[line]);
+            let after = log_size(client);
+            samples.push(after - before);
+            before = after;
+        }
+    }
+    samples.iter().map(|bytes| bytes.iter().sum::<u64>() / bytes.len() as u64).collect()
+}
+
+/// A line for each command that appends too much, or that changes nothing and so proves nothing.
+fn offenders(section: &Section, commands: &Commands) -> Vec<String> {
+    let server = TestServer::new().set("durability", "interval:1s").start();
+    let (client, mut found) = (&mut server.client(), Vec::new());
+    for row in section.rows.iter().filter(|row| row.iter().any(|it| commands.writes(it))) {
+        let measure = |size: &usize| {
+            let mut subject = Subject::new(client, section, *size, row);
+            appended(client, &mut subject, row)
+        };
+        let by_size: Vec<Vec<u64>> = section.sizes.iter().map(measure).collect();
+        for (place, command) in row.iter().enumerate() {
+            let bytes: Vec<u64> = by_size.iter().map(|averages| averages[place]).collect();
+            let line = format!("{} {:?}: {bytes:?} B: {command}", section.name, section.sizes);
+            eprintln!("{line}");
+            let allowed = u64::from(commands.writes(command))..=MAX_BYTES;
+            if !bytes.iter().all(|bytes| allowed.contains(bytes)) {
+                found.push(line);
+            }
+        }
+    }
+    found
+}
+
+#[test]
+fn a_small_change_appends_at_most_a_kibibyte() {
+    let commands = Commands::of_server();
+    let found: Vec<String> = sections().iter().flat_map(|it| offenders(it, &commands)).collect();
+    assert!(found.is_empty(), "not within 1 to {MAX_BYTES} bytes:\n{}", found.join("\n"));
+}
+
+#[test]
+fn each_command_with_keys_has_a_row_or_a_reason() {
+    let mut missing = Commands::of_server().with_keys;
+    for name in sections().into_iter().flat_map(|it| it.rows).flatten().flat_map(names) {
+        missing.remove(&name);
+    }
+    for line in TABLE.lines().filter_map(|line| line.strip_prefix("omit ")) {
+        for name in line.split_once(": ").expect("a reason").0.split(' ') {
+            assert!(missing.remove(name), "{name} is omitted, but has a row or no keys");
+        }
+    }
+    assert!(missing.is_empty(), "add these to bench/costs.txt: {missing:?}");
+}
+
+#[test]
+fn all_rows_run_without_errors() {
+    let server = TestServer::new().set("durability", "interval:1s").start();
+    for section in sections() {
+        for row in &section.rows {
+            Subject::new(&mut server.client(), &section, section.sizes[0], row);
+        }
+    }
+}

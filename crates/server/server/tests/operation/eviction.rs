@@ -1,0 +1,202 @@
+//! A cache: keys are evicted while the data exceeds `maxmemory`.
+
+use aryavarth_keyspace::eviction::limit::Storing;
+use aryavarth_settings::{Bytes, EvictionPolicy};
+use aryavarth_testkit::eventually;
+use aryavarth_write_path::QueueId;
+
+use super::admin;
+use super::service::{Service, ask, write};
+
+const SEGMENT: u64 = 4 << 20;
+const LIMIT: u64 = 16 << 20;
+/// Length of a value.
+const LENGTH: usize = 8000;
+/// Keys of which twice as many as fit are written.
+const KEYS: usize = 2 * LIMIT as usize / LENGTH;
+const CLIENTS: usize = 2;
+const PIPELINE: usize = 16;
+
+/// The size that the limit counts.
+pub fn used(service: &Service) -> u64 {
+    let server = service.server();
+    eventually("the data is counted", || !server.data.is_counting());
+    server.data.counted_bytes().unwrap()
+}
+
+/// Stores new keys that expire. None is refused. Returns the largest size of the data meanwhile.
+fn fill(service: &Service, name: &str, keys: usize) -> u64 {
+    let (mut client, value, mut peak) = (service.connect(), "x".repeat(LENGTH), 0);
+    for first in (0..keys).step_by(PIPELINE) {
+        let set = |number| {
+            let key = format!("{name}:{number:08}");
+            format!(
+                "*4\r\n$5\r\nSETEX\r\n${}\r\n{key}\r\n$4\r\n1000\r\n${LENGTH}\r\n{value}\r\n",
+                key.len()
+            )
+        };
+        let requests: String = (first..first + PIPELINE).map(set).collect();
+        ask(&mut client, &requests, &"+OK\r\n".repeat(PIPELINE));
+        peak = peak.max(used(service));
+        // Writes continue until the thread of the eviction notices the excess, and it may be late.
+        eventually("a large excess makes writes wait", || {
+            used(service) <= LIMIT + SEGMENT / 2
+                || service.server().data.storing() == Storing::Waiting
+        });
+    }
+    peak
+}
+
+/// Writes more than fits, with several clients at once.
+fn check_limits(service: &Service, policy: &str) {
+    let names = (0..CLIENTS).map(|client| format!("{policy}:{client}"));
+    let names: Vec<String> = names.collect();
+    let peak = std::thread::scope(|scope| {
+        let mut clients = Vec::new();
+        for name in &names {
+            clients.push(scope.spawn(move || fill(service, name, KEYS / CLIENTS)));
+        }
+        clients.into_iter().map(|client| client.join().unwrap()).max().unwrap()
+    });
+    assert!(peak > LIMIT, "{policy}: the data never reached the limit");
+    assert!(peak <= LIMIT + SEGMENT, "{policy}: {peak} bytes");
+    // Also while clients go on to write.
+    eventually(&format!("{policy}: the disk use stays"), || {
+        fill(service, "more", PIPELINE);
+        service.disk_use() <= LIMIT * 3 / 2 + 2 * SEGMENT
+    });
+}
+
+#[test]
+fn a_large_excess_makes_writes_wait_until_it_is_evicted() {
+    let limit = LIMIT.to_string();
+    let service = Service::start(&[("maxmemory", &limit), ("maxmemory-policy", "allkeys-lru")]);
+    let size = fill(&service, "key", 10 * PIPELINE);
+    let data = &service.server().data;
+    // Nothing is evicted while the queue is locked.
+    let queue = data.lock_queue(QueueId::FIRST);
+    data.set_only_limit(Bytes(size * LIMIT / (LIMIT + SEGMENT / 2)), EvictionPolicy::AllKeysLru);
+    assert_eq!(data.storing(), Storing::Waiting);
+    drop(queue);
+    eventually("writes continue", || data.storing() == Storing::Allowed);
+}
+
+#[test]
+fn each_policy_keeps_the_data_and_the_disk_use_within_limits() {
+    let (segment, limit) = (SEGMENT.to_string(), LIMIT.to_string());
+    let settings = [("segment-size", &*segment), ("maxmemory", &*limit)];
+    let service = Service::start(&[settings[0], settings[1], ("maxmemory-policy", "allkeys-lru")]);
+    check_limits(&service, "allkeys-lru");
+    for policy in ["allkeys-lfu", "volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"]
+    {
+        service.set("maxmemory-policy", policy).unwrap();
+        check_limits(&service, policy);
+    }
+    let evicted = service.server().data.evicted_keys();
+    assert!(evicted > 5 * KEYS as u64 / 2);
+    let (_, metrics) = admin::get(&service, "/metrics");
+    let metric = |line: &str| line.starts_with("aryavarth_evicted_keys_total ");
+    assert!(metrics.lines().any(|line| metric(line) && !line.ends_with(" 0")), "{metrics}");
+}
+
+#[test]
+fn the_policy_of_the_file_is_followed() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("aryavarth.toml");
+    let limits = format!("segment-size = {SEGMENT}\nmaxmemory = {LIMIT}\n");
+    write(&file, &format!("{limits}maxmemory-policy = 'allkeys-random'\n"));
+    check_limits(&Service::start_with(&file), "allkeys-random");
+}
+
+/// The newest record of a large collection, or of a value with another deadline, is short.
+#[test]
+fn no_more_is_evicted_than_necessary() {
+    let values = "redis.call('SET', i, string.rep('x', 100000))";
+    let hashes = "for j = 1, 100 do redis.call('HSET', i, j, string.rep('x', 1000)) end";
+    let deadlines = "redis.call('EXPIRE', i, 1000)";
+    for scripts in [&[values, deadlines][..], &[hashes]] {
+        let service = Service::start(&[("maxmemory", "1gb"), ("maxmemory-policy", "allkeys-lru")]);
+        let mut client = service.connect();
+        for script in scripts {
+            let script = format!("for i = 1, 20 do {script} end return 1");
+            let length = script.len();
+            ask(
+                &mut client,
+                &format!("*3\r\n$4\r\nEVAL\r\n${length}\r\n{script}\r\n$1\r\n0\r\n"),
+                ":1\r\n",
+            );
+        }
+        let (server, size) = (service.server(), used(&service));
+        assert!(size > 2_000_000);
+        let limit = size - 50_000;
+        service.set("maxmemory", &limit.to_string()).unwrap();
+        eventually("the data is within the limit", || used(&service) <= limit);
+        let evicted = || server.data.evicted_keys();
+        eventually("a key is evicted", || evicted() > 0);
+        assert!(evicted() <= 2, "{} keys", evicted());
+    }
+}
+
+/// Otherwise each compaction would evict as much as it copies.
+#[test]
+fn copies_of_compaction_do_not_count_towards_the_limit() {
+    let service = Service::start(&[("maxmemory", "1gb")]);
+    let store = service.server().data.store_for_tests();
+    fill(&service, "key", KEYS / 2);
+    let keys: String = (0..100).map(|number| format!(" key:{number:08}")).collect();
+    ask(&mut service.connect(), &format!("DEL{keys}\r\n"), ":100\r\n");
+    let (size, mut peak) = (used(&service), 0);
+    std::thread::scope(|scope| {
+        let compaction = scope.spawn(|| store.compact().unwrap());
+        while !compaction.is_finished() {
+            peak = peak.max(used(&service));
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
+        assert!(compaction.join().unwrap().segments > 0);
+    });
+    assert!(peak <= size, "{peak} bytes instead of {size}");
+    assert_eq!(used(&service), size);
+}
+
+#[test]
+fn a_cache_survives_a_restart_without_what_was_evicted() {
+    let directory = tempfile::tempdir().unwrap();
+    let keys = |service: &Service| -> Vec<Vec<u8>> {
+        let mut keys: Vec<_> = service
+            .server()
+            .data
+            .store_for_tests()
+            .iter()
+            .map(|entry| entry.unwrap().key)
+            .collect();
+        keys.sort();
+        keys
+    };
+    let service = Service::start_in(directory.path()).unwrap();
+    service.set("maxmemory-policy", "allkeys-lru").unwrap();
+    service.set("maxmemory", "1mb").unwrap();
+    fill(&service, "key", 320);
+    eventually("keys are evicted", || used(&service) <= 1 << 20);
+    service.set("maxmemory", "0").unwrap();
+    let before = keys(&service);
+    assert!((64..160).contains(&before.len()), "{} keys", before.len());
+    service.end().unwrap();
+    assert_eq!(keys(&Service::start_in(directory.path()).unwrap()), before);
+}
+
+#[test]
+fn outdated_victims_do_not_make_a_cache_refuse_writes() {
+    let service = Service::start(&[("maxmemory", "1gb"), ("maxmemory-policy", "allkeys-lru")]);
+    let server = service.server();
+    // The first round chooses all keys, and evicts one. The second one finds the others written again.
+    for _ in 0..2 {
+        fill(&service, "key", 320);
+        let limit = used(&service) - 1;
+        service.set("maxmemory", &limit.to_string()).unwrap();
+        eventually("a key is evicted", || {
+            assert!(!server.data.exceeds_limit(), "writes are refused");
+            used(&service) <= limit
+        });
+        service.set("maxmemory", "1gb").unwrap();
+    }
+}

@@ -1,0 +1,116 @@
+//! Counts of keys are exact although writes are blind and the hashes of the keys collide.
+//!
+//! A blind write displaces the index entry of a colliding key until the store has verified it, so the
+//! length of the index is too low in the meantime. These stores have only 16 hashes, and no page of
+//! the log is in memory when a key is written.
+
+use std::sync::Arc;
+
+use aryavarth::disk::sim::SimDisk;
+use aryavarth::{KvStore, Options};
+use aryavarth_node::Start;
+use aryavarth_server::start_node_on;
+use aryavarth_testkit::{Connection, Reply, TestServer, eventually, free_port};
+use aryavarth_topology::{Database, ReplicationFactor, ShardCount, Sharding};
+
+use crate::embedded::Embedded;
+
+const KEYS: u64 = 12;
+/// The slot of the hash tag that all keys have.
+const SLOT: &str = "15495";
+
+/// Asks the server for its number of keys in one of several ways.
+type Count = fn(&mut Connection) -> u64;
+
+fn start(setup: TestServer, start: Start) -> (Embedded, SimDisk) {
+    let disk = SimDisk::new();
+    let options = Options::default().disk(Arc::new(disk.clone())).colliding_hashes();
+    KvStore::open_with(setup.store(), options).unwrap().close().unwrap();
+    std::fs::create_dir_all(setup.store()).unwrap();
+    let server = Embedded::start_by(setup.set("memory-budget", 1), |config, sources| {
+        start_node_on(Arc::new(disk.clone()), config, sources, start)
+    });
+    eventually("the server accepts writes", || {
+        !server.client().ask(&["SET", "{a}", "value"]).unwrap().has_error()
+    });
+    eventually("the log exceeds the memory", || server.server().data.exceeds_memory());
+    (server, disk)
+}
+
+fn start_node(mode: &str, shards: Sharding) -> (Embedded, SimDisk) {
+    let setup = TestServer::new()
+        .set_all(&[(mode, "yes"), ("cluster-timeout", "10s")])
+        .set("announce-address", "node-1.example:7001")
+        .set("peer-address", format!("127.0.0.1:{}", free_port("127.0.0.1")));
+    start(setup, Start::Found { shards, factor: ReplicationFactor::Three })
+}
+
+/// Writes new keys, and checks each way to count them after each write.
+fn check((server, disk): (Embedded, SimDisk), counts: &[(&str, Count)]) {
+    let mut client = server.client();
+    let keyspace = server.server().data.databases().keyspace(Database::FIRST);
+    let mut wrong = Vec::new();
+    for (name, count) in counts {
+        client.call(&[b"FLUSHALL"]);
+        let mut blind_writes = 0;
+        for written in 1..=KEYS {
+            disk.evict_pages();
+            client.call(&[b"SET", format!("{{a}}{written}").as_bytes(), &[b'x'; 10_000]]);
+            blind_writes += u64::from(keyspace.len_needs_disk());
+            let counted = count(&mut client);
+            if counted != written {
+                wrong.push(format!("{name} counts {counted} of {written} keys"));
+            }
+        }
+        assert!(blind_writes > 0, "no write was blind before {name}");
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+fn dbsize(client: &mut Connection) -> u64 {
+    client.call(&[b"DBSIZE"]).value().unwrap()
+}
+
+fn dbsize_in_transaction(client: &mut Connection) -> u64 {
+    client.call(&[b"MULTI"]);
+    client.call(&[b"DBSIZE"]);
+    let Reply::Array(replies) = client.call(&[b"EXEC"]) else { panic!("EXEC has no array") };
+    replies[0].value().unwrap()
+}
+
+fn dbsize_in_script(client: &mut Connection) -> u64 {
+    client.call(&[b"EVAL", b"return redis.call('DBSIZE')", b"0"]).value().unwrap()
+}
+
+fn keys_in_info(client: &mut Connection, request: &[&[u8]]) -> u64 {
+    let Reply::Bulk(text) = client.call(request) else { panic!("INFO has no string") };
+    let text = String::from_utf8(text).unwrap();
+    let Some((_, counts)) = text.split_once("db0:keys=") else { return 0 };
+    counts.split_once(",expires=0,").unwrap().0.parse().unwrap()
+}
+
+const EVERYWHERE: [(&str, Count); 5] = [
+    ("DBSIZE", dbsize),
+    ("DBSIZE in a transaction", dbsize_in_transaction),
+    ("DBSIZE in a script", dbsize_in_script),
+    ("INFO keyspace", |client| keys_in_info(client, &[b"INFO", b"keyspace"])),
+    ("INFO cpu keyspace", |client| keys_in_info(client, &[b"INFO", b"cpu", b"keyspace"])),
+];
+
+#[test]
+fn a_single_server_counts_colliding_keys() {
+    check(start(TestServer::new(), Start::Resume), &EVERYWHERE);
+}
+
+#[test]
+fn a_replicated_server_counts_colliding_keys() {
+    check(start_node("replicated", Sharding::DEFAULT), &EVERYWHERE);
+}
+
+#[test]
+fn a_sharded_cluster_counts_colliding_keys() {
+    let in_slot: Count =
+        |client| client.call(&[b"CLUSTER", b"COUNTKEYSINSLOT", SLOT.as_bytes()]).value().unwrap();
+    let counts = [&EVERYWHERE[..], &[("CLUSTER COUNTKEYSINSLOT", in_slot)]].concat();
+    check(start_node("cluster", Sharding::Fixed(ShardCount::new(1).unwrap())), &counts);
+}

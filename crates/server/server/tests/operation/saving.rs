@@ -1,0 +1,186 @@
+//! The option `save`, and the files with which a Redis continues in the directory of the server.
+
+use std::fs;
+use std::path::Path;
+
+use aryavarth_testkit::eventually;
+use redis::{Commands, Connection};
+
+use super::old_data::{APPEND_ONLY, DUMP, client, directory, fixture};
+use super::service::Service;
+
+const MANIFEST: &str = APPEND_ONLY[0];
+
+pub fn info(client: &mut Connection, name: &str) -> String {
+    let page: String = redis::cmd("INFO").query(client).unwrap();
+    page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap().to_owned()
+}
+
+pub fn has(file: &Path, text: &str) -> bool {
+    fs::read(file).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(text))
+}
+
+/// A file that a Redis wrote, after the server has replaced it.
+pub fn original(directory: &Path, name: &str) -> Vec<u8> {
+    let folders = fs::read_dir(directory.join("redis-originals")).unwrap();
+    folders.into_iter().find_map(|it| fs::read(it.unwrap().path().join(name)).ok()).unwrap()
+}
+
+#[test]
+fn a_point_writes_the_rdb_file_and_flushall_empties_it() {
+    let directory = directory(&[]);
+    let service = Service::start_with_redis_options(directory.path(), &[&["save", "1", "2"]]);
+    let (mut client, file) = (client(&service), directory.path().join("dump.rdb"));
+    let started = info(&mut client, "rdb_last_save_time");
+    let () = client.set("first", 1).unwrap();
+    assert_eq!(info(&mut client, "rdb_changes_since_last_save"), "1");
+    let () = client.set("second", 2).unwrap();
+    eventually("the point is reached", || info(&mut client, "rdb_saves") == "1");
+    assert!(has(&file, "REDIS0010") && has(&file, "second"));
+    assert_eq!(info(&mut client, "rdb_changes_since_last_save"), "0");
+    assert!(redis::cmd("LASTSAVE").query::<u64>(&mut client).unwrap() > started.parse().unwrap());
+    redis::cmd("SWAPDB").arg(&[0, 1]).exec(&mut client).unwrap();
+    assert_ne!(info(&mut client, "rdb_changes_since_last_save"), "0");
+    redis::cmd("FLUSHALL").exec(&mut client).unwrap();
+    assert!(has(&file, "REDIS0010") && !has(&file, "second"));
+}
+
+#[test]
+fn the_rounds_of_a_backup_are_no_changes() {
+    let (directory, backups) = (directory(&[]), directory(&[]));
+    let url = format!("file://{}", backups.path().display());
+    let options: [&[&str]; 3] =
+        [&["save", "9000", "1"], &["backup-to", &url], &["backup-lag", "500ms"]];
+    let service = Service::start_with_redis_options(directory.path(), &options);
+    let (mut client, store) = (client(&service), service.server().data.store_for_tests());
+    eventually("rounds pass without a change", || {
+        redis::cmd("SAVE").exec(&mut client).unwrap();
+        let saved = store.last_version();
+        eventually("some rounds", || store.last_version().0 >= saved.0 + 8);
+        info(&mut client, "rdb_changes_since_last_save") == "0"
+    });
+    let () = client.set("key", 1).unwrap();
+    let written = store.last_version();
+    eventually("two rounds", || store.last_version().0 >= written.0 + 2);
+    assert_ne!(info(&mut client, "rdb_changes_since_last_save"), "0");
+}
+
+#[test]
+fn a_redis_can_continue_after_save_and_rounds_of_a_backup() {
+    let (directory, backups) = (directory(&[]), directory(&[]));
+    let url = format!("file://{}", backups.path().display());
+    let options: [&[&str]; 2] = [&["backup-to", &url], &["backup-lag", "500ms"]];
+    let service = Service::start_with_redis_options(directory.path(), &options);
+    let (mut client, store) = (client(&service), service.server().data.store_for_tests());
+    eventually("rounds pass without a change", || {
+        redis::cmd("SAVE").exec(&mut client).unwrap();
+        let saved = store.last_version();
+        eventually("a round", || store.last_version() > saved);
+        info(&mut client, "rdb_changes_since_last_save") == "0"
+    });
+    service.end().unwrap();
+    assert!(directory.path().join(aryavarth_diagnostics::known_files::HANDOVER).exists());
+}
+
+#[test]
+fn a_redis_can_continue_after_save_and_a_sweep() {
+    let directory = directory(&[]);
+    let service = Service::start_with_redis_options(directory.path(), &[]);
+    let (mut client, elements) = (client(&service), service.server().data.databases().elements());
+    eventually("SAVE comes before the sweep", || {
+        let () = client.rpush("list", vec!["x".repeat(9000); 2]).unwrap();
+        redis::pipe().del("list").cmd("SAVE").exec(&mut client).unwrap();
+        !elements.is_empty()
+    });
+    eventually("the sweep", || elements.is_empty());
+    service.end().unwrap();
+    assert!(directory.path().join(aryavarth_diagnostics::known_files::HANDOVER).exists());
+}
+
+#[test]
+fn a_failed_save_is_visible() {
+    let directory = directory(&[]);
+    fs::create_dir(directory.path().join("dump.rdb.tmp")).unwrap();
+    let service = Service::start_with_redis_options(directory.path(), &[&["save", "1", "1"]]);
+    let mut client = client(&service);
+    let () = client.set("key", 1).unwrap();
+    eventually("the save fails", || info(&mut client, "rdb_last_bgsave_status") == "err");
+    assert_eq!(info(&mut client, "rdb_changes_since_last_save"), "1");
+    assert!(service.end().unwrap_err().to_string().contains("the store has all data"));
+}
+
+#[test]
+fn an_rdb_file_that_was_there_stays_fresh() {
+    let directory = directory(DUMP);
+    let file = directory.path().join("dump.rdb");
+    let service = Service::start_in(directory.path()).unwrap();
+    let () = client(&service).set("after-the-move", 1).unwrap();
+    service.end().unwrap();
+    assert!(has(&file, "after-the-move"));
+    assert_eq!(original(directory.path(), "dump.rdb"), fs::read(fixture("dump.rdb")).unwrap());
+
+    let service = Service::start_in(directory.path()).unwrap();
+    let mut connection = client(&service);
+    assert_eq!(info(&mut connection, "rdb_changes_since_last_save"), "0");
+    let () = connection.set("unsaved", 1).unwrap();
+    redis::cmd("SHUTDOWN").arg("NOSAVE").exec(&mut connection).unwrap_err();
+    service.end().unwrap();
+    assert!(!has(&file, "unsaved"));
+
+    let service = Service::start_with_redis_options(directory.path(), &[&["save", ""]]);
+    assert_eq!(info(&mut client(&service), "rdb_changes_since_last_save"), "1");
+    service.end().unwrap();
+    assert!(!has(&file, "unsaved"));
+}
+
+#[test]
+fn append_only_files_are_either_current_or_unloadable() {
+    let directory = directory(APPEND_ONLY);
+    let (path, start) = (directory.path(), || {
+        Service::start_with_redis_options(directory.path(), &[&["appendonly", "yes"]])
+    });
+    for (number, key) in [(3, "first-run"), (4, "second-run")] {
+        let service = start();
+        let () = client(&service).set(key, 1).unwrap();
+        assert!(has(&path.join(MANIFEST), "OUTDATED"));
+        service.end().unwrap();
+        let base = format!("appendonly.aof.{number}.base.rdb");
+        assert!(!has(&path.join(MANIFEST), "OUTDATED") && has(&path.join(MANIFEST), &base));
+        assert!(has(&path.join("appendonlydir").join(base), key));
+        assert_eq!(fs::read_dir(path.join("appendonlydir")).unwrap().count(), 3);
+    }
+    for name in APPEND_ONLY {
+        assert_eq!(original(path, name), fs::read(fixture(name)).unwrap(), "{name}");
+    }
+    // With `appendonly yes`, Redis keeps them current in spite of `NOSAVE`.
+    let service = Service::start_in(path).unwrap();
+    redis::cmd("SHUTDOWN").arg("NOSAVE").exec(&mut client(&service)).unwrap_err();
+    service.end().unwrap();
+    assert!(has(&path.join(MANIFEST), "OUTDATED"));
+}
+
+#[test]
+fn what_a_redis_has_written_in_between_is_loaded() {
+    let directory = directory(APPEND_ONLY);
+    let service = Service::start_in(directory.path()).unwrap();
+    let () = client(&service).set("here", 1).unwrap();
+    service.end().unwrap();
+    let log = directory.path().join("appendonlydir/appendonly.aof.3.incr.aof");
+    fs::write(log, "*3\r\n$3\r\nSET\r\n$5\r\nthere\r\n$1\r\n2\r\n").unwrap();
+    let service = Service::start_with_redis_options(directory.path(), &[&["appendonly", "yes"]]);
+    assert_eq!(client(&service).mget::<_, (u8, u8)>(&["here", "there"]).unwrap(), (1, 2));
+}
+
+#[test]
+fn a_sharded_cluster_refuses_save_and_the_files_of_a_redis() {
+    use aryavarth_settings::{Config, RedisArguments, Sources};
+    let directory = directory(DUMP);
+    let flags = [("cluster", "yes"), ("dir", directory.path().to_str().unwrap())];
+    let flags = flags.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
+    let mut sources = Sources { flags, ..Sources::default() };
+    let error = aryavarth_server::start(Config::load(&sources).unwrap(), &sources).err().unwrap();
+    assert!(error.to_string().contains("has the data of a Redis"), "{error}");
+    let options = vec![["save", "60", "1"].map(String::from).to_vec()];
+    sources.redis = Some(RedisArguments { options, ..RedisArguments::default() });
+    assert!(Config::load(&sources).err().unwrap().to_string().contains("writes no RDB file"));
+}

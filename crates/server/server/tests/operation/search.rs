@@ -1,0 +1,341 @@
+//! One client's indexes and searches cannot take the memory, the cursors or the time of others.
+
+use aryavarth_testkit::{Connection, Reply, TestServer, eventually, request};
+use aryavarth_types::catalog::Entry;
+use aryavarth_types::rdb;
+
+/// Sends a command whose words are separated by spaces.
+pub fn ask(client: &mut Connection, line: &str) -> Reply {
+    client.ask(&line.split(' ').collect::<Vec<_>>()).unwrap()
+}
+
+#[track_caller]
+pub fn run(client: &mut Connection, line: &str) {
+    let reply = ask(client, line);
+    assert!(!reply.has_error(), "{reply:?}");
+}
+
+#[track_caller]
+pub fn assert_error(reply: &Reply, text: &str) {
+    assert!(reply.has_error() && format!("{reply:?}").contains(text), "{reply:?}");
+}
+
+/// Sends the commands in one pipeline.
+pub fn write(client: &mut Connection, lines: impl Iterator<Item = String>) {
+    let lines: Vec<String> = lines.map(|line| line + "\r\n").collect();
+    let replies = client.exchange(lines.concat().as_bytes(), lines.len());
+    assert!(!replies.iter().any(Reply::has_error));
+}
+
+/// A number in the line of `INFO search` for the first index.
+pub fn status(client: &mut Connection, name: &str) -> usize {
+    let Reply::Bulk(info) = ask(client, "INFO search") else { panic!("no text") };
+    let info = String::from_utf8(info).unwrap();
+    let (_, rest) = info.split_once(&format!(",{name}=")).unwrap();
+    rest.split([',', '\r']).next().unwrap().parse().unwrap()
+}
+
+/// Whether all vectors of the index `i` are in its graph.
+pub fn is_linked(client: &mut Connection) -> bool {
+    format!("{:?}", ask(client, "FT.INFO i")).contains(r#"Simple("unlinked_vectors"), Integer(0)"#)
+}
+
+/// Makes writes with ever new vectors of 64 bytes.
+fn vector_writes() -> impl FnMut(usize) -> String {
+    let mut rng = fastrand::Rng::with_seed(1);
+    move |key| format!("HSET {key} v {}", (0..64).map(|_| rng.alphanumeric()).collect::<String>())
+}
+
+#[test]
+fn replaced_vectors_do_not_double_the_memory() {
+    let server = TestServer::new().start();
+    let (client, mut vector_write) = (&mut server.client(), vector_writes());
+    run(
+        client,
+        "FT.CREATE i SCHEMA v VECTOR HNSW 10 M 8 EF_CONSTRUCTION 32 TYPE UINT8 DIM 64 DISTANCE_METRIC L2",
+    );
+    write(client, (0..1700).map(&mut vector_write));
+    eventually("the graph is incomplete", || is_linked(client));
+    let megabytes = |client: &mut Connection| {
+        let Reply::Array(info) = ask(client, "FT.INFO i") else { panic!("no array") };
+        let pair = info.chunks(2).find(|it| it[0] == Reply::Simple("vector_index_sz_mb".into()));
+        let Some([_, Reply::Bulk(size)]) = pair else { panic!("{info:?}") };
+        str::from_utf8(size).unwrap().parse::<f64>().unwrap()
+    };
+    let before = megabytes(client);
+    write(client, (0..1700).map(&mut vector_write));
+    assert!(megabytes(client) < before * 1.1);
+}
+
+#[test]
+fn a_restart_uses_the_saved_graph() {
+    let mut server = TestServer::new().start();
+    let client = &mut server.client();
+    write(client, (0..1200).map(vector_writes()));
+    run(
+        client,
+        "FT.CREATE i SCHEMA flat VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2 \
+                 v VECTOR HNSW 10 M 8 EF_CONSTRUCTION 32 TYPE UINT8 DIM 64 DISTANCE_METRIC L2",
+    );
+    eventually("the graph is incomplete", || is_linked(client));
+    client.send(&["SHUTDOWN"]).unwrap();
+    assert_eq!(server.await_end(), Some(0));
+    let server = server.start();
+    assert!(is_linked(&mut server.client()));
+}
+
+/// The backlogs of an index while a client writes documents of so many words, as fast as it may.
+fn sample_backlogs(documents: usize, words: usize) -> Vec<usize> {
+    let server = TestServer::new().set("durability", "os").start();
+    let client = &mut server.client();
+    run(client, "FT.CREATE i SCHEMA t TEXT");
+    run(client, "FT.INFO i");
+    let text = Vec::from_iter((0..words).map(|word| format!("w{word}"))).join(",");
+    let pipeline = 20_000 / words;
+    let backlogs = (0..documents).step_by(pipeline).map(|first| {
+        write(client, (first..first + pipeline).map(|key| format!("HSET {key} t {text}")));
+        status(client, "pending")
+    });
+    backlogs.collect()
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn writers_wait_for_an_index_that_is_behind() {
+    // Peaks have no bound: an index slows no writer while its thread sleeps or stalls.
+    let mut backlogs = sample_backlogs(100_000, 200);
+    backlogs.sort_unstable();
+    let median = backlogs[backlogs.len() / 2];
+    assert!(median < 8000, "{median}");
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn writers_of_large_documents_wait_sooner() {
+    let backlog = sample_backlogs(3000, 10_000).into_iter().max().unwrap();
+    assert!(backlog < 1500, "{backlog}");
+}
+
+#[test]
+fn a_search_without_a_timeout_ends_if_others_wait_for_it() {
+    let server = TestServer::new().start();
+    let (slow, other) = (&mut server.client(), &mut server.client());
+    run(slow, "FT.CREATE i SCHEMA t TEXT");
+    let words = |form: &str| {
+        (0..30_000).map(|it| form.replace('N', &it.to_string())).collect::<Vec<_>>().join("|")
+    };
+    run(slow, &format!("HSET many t {}", words("wN")));
+    run(slow, "FT.INFO i");
+    run(slow, "CONFIG SET search-timeout 200");
+    // It compares each pattern with each word.
+    let endless = ["FT.SEARCH", "i", &words("*Nx*"), "DIALECT", "2", "TIMEOUT", "0"];
+
+    slow.send_all(&[vec!["MULTI"], endless.to_vec(), vec!["EXEC"]]).unwrap();
+    assert_error(&(0..3).map(|_| slow.reply().unwrap()).last().unwrap(), "Timeout");
+
+    slow.send(&endless).unwrap();
+    std::thread::scope(|scope| {
+        let reply = scope.spawn(|| slow.reply().unwrap());
+        while !reply.is_finished() {
+            run(other, "HINCRBY few t 1");
+            run(other, "FT.SEARCH i 1 TIMEOUT 60000");
+        }
+        assert_error(&reply.join().unwrap(), "Timeout");
+    });
+}
+
+#[test]
+fn searches_of_close_words_end_if_they_take_all_threads_or_one_transaction() {
+    let server = TestServer::new().start();
+    let client = &mut server.client();
+    run(client, "FT.CREATE i SCHEMA t TEXT");
+    run(client, &format!("HSET a t {}{}z", "x,".repeat(2000), "y,".repeat(2000)));
+    run(client, "FT.INFO i");
+    run(client, "CONFIG SET search-timeout 200");
+    let words = "x ".repeat(1000) + "z";
+    let endless = vec!["FT.SEARCH", "i", &words, "SLOP", "0", "TIMEOUT", "0"];
+
+    // Redis would return a partial result, so the timeout undoes the transaction.
+    let transaction = [vec!["MULTI"], vec!["SET", "before", "1"], endless.clone(), vec!["EXEC"]];
+    client.send_all(&transaction).unwrap();
+    assert_error(&transaction.iter().map(|_| client.reply().unwrap()).last().unwrap(), "Timeout");
+    assert_eq!(ask(client, "EXISTS before"), ask(client, "EXISTS never-written"));
+
+    // With 200 ms of its own, each short search would succeed.
+    let script = "while true do redis.call('FT.SEARCH', 'i', 'x z', 'SLOP', 0, 'TIMEOUT', 0) end";
+    run(client, "MULTI");
+    assert!(!client.ask(&["EVAL", script, "0"]).unwrap().has_error());
+    assert_error(&ask(client, "EXEC"), "Timeout");
+
+    let errors = ask(client, "INFO errorstats");
+    let mut clients: Vec<Connection> = (0..20).map(|_| server.client()).collect();
+    clients.iter_mut().for_each(|it| it.send(&endless).unwrap());
+    eventually("no search ends", || ask(client, "INFO errorstats") != errors);
+    run(client, "FT.CREATE j SCHEMA t TAG");
+}
+
+/// Creates an index of vectors, which stay in memory, and waits until it has flushed its buffer.
+fn create_in_memory(client: &mut Connection, name_and_prefixes: &str) {
+    run(
+        client,
+        &format!(
+            "FT.CREATE {name_and_prefixes} SCHEMA t VECTOR FLAT 6 TYPE UINT8 DIM 512 DISTANCE_METRIC L2"
+        ),
+    );
+    eventually("the first index has no files", || status(client, "files") > 0);
+}
+
+#[test]
+fn the_largest_index_makes_room_for_a_small_one() {
+    let server = TestServer::new().start();
+    let client = &mut server.client();
+
+    write(client, (0..1000).map(|key| format!("HSET large:{key} t {key:0512}")));
+    create_in_memory(client, "large PREFIX 1 large:");
+    let limit = status(client, "memory") + 1000;
+    run(client, &format!("CONFIG SET search-max-memory {limit}"));
+    run(client, "FT.CREATE small PREFIX 1 small: SCHEMA t TAG");
+    run(client, "FT.INFO small");
+    write(client, (0..100).map(|key| format!("HSET small:{key} t {key}")));
+    assert_eq!(ask(client, "FT.SEARCH small * LIMIT 0 0"), Reply::Array(vec![Reply::Integer(100)]));
+    eventually("the limit stays exceeded", || status(client, "too_large") == 1);
+    assert_error(&ask(client, "FT.SEARCH large *"), "OOM");
+}
+
+#[test]
+fn a_new_index_displaces_no_other() {
+    let server = TestServer::new().start();
+    let client = &mut server.client();
+    write(client, (0..4000).map(|key| format!("HSET {}:{key} t {key:0512}", u8::from(key < 1000))));
+    create_in_memory(client, "old PREFIX 1 1:");
+    let limit = status(client, "memory") * 11 / 10;
+    run(client, &format!("CONFIG SET search-max-memory {limit}"));
+    // It stays within its share.
+    create_in_memory(client, "recent PREFIX 2 0:10 0:11");
+    assert_error(&ask(client, "FT.SEARCH recent *"), "OOM");
+    run(client, "FT.SEARCH old *");
+}
+
+#[test]
+fn each_index_has_its_own_cursors() {
+    let server = TestServer::new().start();
+    let client = &mut server.client();
+    let lines =
+        ["HSET a n 1", "HSET b n 2", "FT.CREATE i SCHEMA n TAG", "FT.CREATE j SCHEMA n TAG"];
+    lines.iter().for_each(|line| run(client, line));
+    (0..128).for_each(|_| run(client, "FT.AGGREGATE i * WITHCURSOR COUNT 1"));
+    assert_error(&ask(client, "FT.AGGREGATE i * WITHCURSOR COUNT 1"), "too many open cursors");
+    let Reply::Array(first) = ask(client, "FT.AGGREGATE j * WITHCURSOR COUNT 1") else { panic!() };
+    let Reply::Integer(cursor) = first[1] else { panic!("{first:?}") };
+    run(client, "FT.ALTER j SCHEMA ADD m TAG");
+    run(client, &format!("FT.CURSOR READ j {cursor}"));
+}
+
+/// As a Raft snapshot does.
+#[test]
+fn a_document_is_found_if_its_nodes_are_written_after_its_root() {
+    let service = super::service::Service::start(&[]);
+    let client = &mut Connection::open(&format!("127.0.0.1:{}", service.port)).unwrap();
+    run(client, &format!(r#"JSON.SET d $ {{"tag":"older","rest":"{}"}}"#, "x".repeat(5000)));
+    run(client, "FT.CREATE i ON JSON SCHEMA $.tag AS tag TAG");
+    let search = "FT.SEARCH i @tag:{newer} LIMIT 0 0";
+    assert_eq!(ask(client, search), Reply::Array(vec![Reply::Integer(0)]));
+
+    let store = service.server().data.store_for_tests();
+    let elements = store.keyspace("elements", aryavarth::Keyspace::ordered()).unwrap();
+    for mut node in elements.iter().map(Result::unwrap).collect::<Vec<_>>() {
+        if let Some(at) = node.value.windows(5).position(|it| it == b"older") {
+            node.value[at..at + 5].copy_from_slice(b"newer");
+            elements.set(&node.key, &node.value).unwrap();
+        }
+    }
+    assert_eq!(ask(client, search), Reply::Array(vec![Reply::Integer(1)]));
+}
+
+#[test]
+fn a_full_page_keeps_its_cursor() {
+    let server = TestServer::new().start();
+    let client = &mut server.client();
+    run(client, "FT.CREATE i SCHEMA n TAG");
+    for documents in 1..=2 {
+        run(client, &format!("HSET {documents} n 1"));
+        let read = format!("FT.CURSOR READ i {}", open_cursor(client).unwrap());
+        (0..documents).for_each(|_| run(client, &read));
+        assert_error(&ask(client, &read), "not found");
+    }
+}
+
+/// Opens a cursor for all documents of the index `i`. Returns its id.
+fn open_cursor(client: &mut Connection) -> Option<i64> {
+    match ask(client, "FT.AGGREGATE i * LOAD * WITHCURSOR COUNT 1") {
+        Reply::Array(page) => match page[1] {
+            Reply::Integer(id) => Some(id),
+            _ => panic!("{page:?}"),
+        },
+        refusal => {
+            assert_error(&refusal, "open cursors may take half");
+            None
+        }
+    }
+}
+
+#[test]
+fn cursors_belong_to_their_user_and_take_no_room_of_others() {
+    let server = TestServer::new().set("maxmemory-clients", "16mb").start();
+    let (ann, bob) = (&mut server.client(), &mut server.client());
+    run(ann, "FT.CREATE i SCHEMA n TAG");
+    let value = "x".repeat(50_000);
+    (0..20).for_each(|key| run(ann, &format!("HSET {key} n 1 other {value}")));
+    run(ann, &format!("SET large {}", "x".repeat(5 << 20)));
+    run(ann, "ACL SETUSER bob on nopass ~* +@all");
+    run(bob, "AUTH bob any");
+    let abandoned: Vec<i64> = std::iter::from_fn(|| open_cursor(bob)).collect();
+    assert_eq!(abandoned.len(), 8);
+    assert!(matches!(ask(ann, "GET large"), Reply::Bulk(_)));
+    assert_error(&ask(ann, &format!("FT.CURSOR READ i {}", abandoned[1])), "not found");
+
+    // The oldest cursor of the user with the most memory makes room.
+    let own = open_cursor(ann).unwrap();
+    assert_error(&ask(bob, &format!("FT.CURSOR READ i {}", abandoned[0])), "not found");
+    run(bob, &format!("FT.CURSOR READ i {}", abandoned[1]));
+
+    let mut await_cursors = |line: &str, count: usize| {
+        run(ann, line);
+        let expected = format!("search_cursors:{count}");
+        eventually(line, || {
+            let Reply::Bulk(info) = ask(ann, "INFO search") else { panic!("no text") };
+            String::from_utf8(info).unwrap().lines().any(|it| it == expected)
+        });
+    };
+    await_cursors("ACL DELUSER bob", 1);
+    await_cursors(&format!("FT.CURSOR READ i {own}"), 1);
+    await_cursors("FT.DROPINDEX i", 0);
+}
+
+#[test]
+fn indexing_does_not_copy_huge_fields() {
+    let server = TestServer::new().start();
+    let client = &mut server.client();
+    run(client, "FT.CREATE i SCORE_FIELD huge SCHEMA n TAG");
+    assert!(!client.call(&[b"HSET", b"a", b"n", b"1", b"huge", &vec![b'1'; 65 << 20]]).has_error());
+    assert!(format!("{:?}", ask(client, "FT.INFO i")).contains("the key is too large"));
+    run(client, "HDEL a huge");
+    assert_eq!(ask(client, "FT.SEARCH i * LIMIT 0 0"), Reply::Array(vec![Reply::Integer(1)]));
+}
+
+#[test]
+fn a_user_who_may_only_restore_functions_creates_no_index() {
+    let server = TestServer::new().start();
+    let mut client = server.client();
+    let code = "#!lua name=aryavarth_index_0\nlocal aliases = {}\n\
+                local command = {\"FT.CREATE\", \"i\", \"SCHEMA\", \"n\", \"TAG\"}";
+    let dump = rdb::encode_functions(&[Entry::Library(code.into())]);
+    run(&mut client, "ACL SETUSER loader on nopass ~* +function");
+    let mut loader = server.client();
+    run(&mut loader, "AUTH loader x");
+    let restore = [&b"FUNCTION"[..], b"RESTORE", &dump];
+    assert_error(&loader.exchange(&request(&restore), 1)[0], "NOPERM");
+    assert_eq!(ask(&mut client, "FT._LIST"), Reply::Array(Vec::new()));
+    client.call(&restore);
+    run(&mut client, "FT.INFO i");
+}

@@ -1,0 +1,78 @@
+//! The fuzz targets with random bytes, in every run of the tests: the same code that `tests/fuzz/` feeds, only
+//! less of it and without a guide.
+//!
+//! The bytes come from fixed seeds, so that a failure is there again the next time.
+//! `ARYAVARTH_EXHAUSTIVE=1` feeds fifty times as many.
+
+use std::path::Path;
+
+use aryavarth::fuzzing::feed;
+use aryavarth_server::fuzzing;
+
+#[test]
+fn bytes_as_requests() {
+    feed(5000, 200, |bytes| _ = fuzzing::requests(bytes));
+}
+
+#[test]
+fn parts_of_requests_in_any_order() {
+    const PARTS: [&str; 16] = [
+        "*1\r\n",
+        "*2\r\n",
+        "*-1\r\n",
+        "*0\r\n",
+        "*41\r\n",
+        "$3\r\nGET\r\n",
+        "$0\r\n\r\n",
+        "$301\r\n",
+        "$-1\r\n",
+        "$1\r\n*\r\n",
+        "PING\r\n",
+        "a \"b\\x00\" 'c'\n",
+        "\"",
+        "\r",
+        "\n",
+        "$4\r\n",
+    ];
+    feed(20_000, 30, |bytes| {
+        let text: String = bytes.iter().map(|byte| PARTS[usize::from(byte % 16)]).collect();
+        fuzzing::requests(text.as_bytes());
+    });
+}
+
+#[test]
+fn conversations_of_any_kind() {
+    feed(400, 600, fuzzing::conversation);
+}
+
+/// Runs the seeds of a target, each also with some changed bytes. All seeds except former findings
+/// must be valid, so that the fuzzer gets past the first check.
+fn replay(name: &str, target: fn(&[u8]) -> usize) {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/fuzz/seeds").join(name);
+    for file in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
+        let seed = std::fs::read(file.path()).unwrap();
+        let is_finding = file.file_name().to_string_lossy().starts_with("found-");
+        assert!(target(&seed) > 0 || is_finding, "{} is refused", file.path().display());
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..20 {
+            let mut changed = seed.clone();
+            changed[random.usize(..seed.len())] ^= 1 << random.u8(..8);
+            target(&changed);
+        }
+    }
+}
+
+macro_rules! replayed {
+    ($($target:ident)*) => {
+        mod seeds {
+            $(
+                #[test]
+                fn $target() {
+                    super::replay(stringify!($target), super::fuzzing::$target);
+                }
+            )*
+        }
+    };
+}
+
+replayed!(aof backup json lua rdb redis_conf replication search sentinel tunnel);

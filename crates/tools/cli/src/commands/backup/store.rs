@@ -1,0 +1,113 @@
+//! The commands that create the keys and functions of a store in a directory.
+
+use std::io;
+
+use aryavarth::{Keyspace, KvStore};
+use aryavarth_resp::cmd;
+use aryavarth_topology::reserved::FUNCTIONS;
+use aryavarth_types::dump::Reader;
+use aryavarth_types::types::ValueType;
+use aryavarth_types::validity::InvalidKey;
+
+use crate::commands::export::losses::Losses;
+use crate::commands::export::source::databases;
+use crate::commands::unreadable::UnreadableKeys;
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+use crate::output::counted;
+use crate::spelling::named;
+use crate::store::{
+    Directory, catalog_entries, check_index, dump_failure, is_of_cluster, refuse_half_replaced,
+};
+
+/// The default of a server's `databases`.
+const DATABASES: u64 = 16;
+
+pub struct StoreCommands {
+    store: KvStore,
+    databases: Vec<(u64, Keyspace)>,
+}
+
+impl StoreCommands {
+    /// Fails with [`Exit::Input`] if commands cannot create all that the store has.
+    pub fn of(store: KvStore) -> Result<StoreCommands> {
+        let path = store.directory().display().to_string();
+        if is_of_cluster(&store) {
+            let text = format!(
+                "{path} belongs to a node of a cluster, and may lack shards or writes: back up the \
+                 running cluster with --addr"
+            );
+            return Err(Failure::new(Exit::Input, text));
+        }
+        refuse_half_replaced(&store)?;
+        let advice = "replace it with `import --replace-definitions`, or back up the running server, which ignores it";
+        let entries = catalog_entries(store.get(FUNCTIONS)?)?;
+        entries.iter().try_for_each(check_index).map_err(|it| it.hinted(Exit::Input, advice))?;
+        let (directory, mut lost) = (Directory::new(store, None)?, Losses::default());
+        let databases = databases(&directory, &mut lost)?;
+        if lost.keyspaces > 0 {
+            let others = counted(lost.keyspaces, "keyspace");
+            let text = format!("{path} has {others} that no database of a server can hold");
+            return Err(Failure::new(Exit::Input, text));
+        }
+        if lost.typed_keyspaces > 0 {
+            let typed = counted(lost.typed_keyspaces, "keyspace");
+            let text =
+                format!("{path} has the recorded types of {typed}, which no server can hold");
+            return Err(Failure::new(Exit::Input, text));
+        }
+        Ok(StoreCommands { store: directory.store, databases })
+    }
+
+    /// What a server needs to accept all keys.
+    pub fn settings(&self) -> String {
+        let needed = self.databases.last().map_or(0, |(highest, _)| highest + 1);
+        format!("databases {}\n", needed.max(DATABASES))
+    }
+
+    /// Calls `add` with each database and packed command. Returns the number of keys.
+    /// Without `unreadable`, no option can skip a key with an invalid value.
+    pub fn visit(
+        &self,
+        mut unreadable: Option<&mut UnreadableKeys>,
+        add: &mut dyn FnMut(u16, Vec<u8>) -> Result<()>,
+    ) -> Result<u64> {
+        for entry in catalog_entries(self.store.get(FUNCTIONS)?)? {
+            add(0, entry.command().packed())?;
+        }
+        let (reader, mut keys) = (Reader::new(&self.store)?, 0);
+        for (database, keyspace) in &self.databases {
+            for entry in keyspace.export()? {
+                let entry = entry?;
+                if ValueType::of(entry.tag, &entry.value).is_none() {
+                    let text = format!("{} has a type that no server knows", named(&entry.key));
+                    return Err(Failure::new(Exit::Input, text));
+                }
+                let name = entry.key.clone();
+                let mut added = Ok(());
+                let read = reader.key(entry).and_then(|key| {
+                    let Some(key) = key else { return Ok(0) };
+                    key.commands(&mut |command| {
+                        added = add(*database as u16, command.packed());
+                        if added.is_ok() { Ok(()) } else { Err(io::ErrorKind::Other.into()) }
+                    })?;
+                    Ok(1)
+                });
+                added?;
+                match (read.map_err(io::Error::downcast::<InvalidKey>), &mut unreadable) {
+                    (Ok(count), _) => keys += count,
+                    (Err(Ok(invalid)), Some(unreadable)) => {
+                        unreadable.skip(&invalid.to_string())?;
+                        // The earlier pieces of a large value have been added already.
+                        add(*database as u16, cmd("DEL").arg(name).packed())?;
+                    }
+                    (Err(Ok(invalid)), None) => {
+                        return Err(Failure::new(Exit::Input, invalid.to_string()));
+                    }
+                    (Err(Err(error)), _) => return Err(dump_failure(error).prefixed(&named(&name))),
+                }
+            }
+        }
+        Ok(keys)
+    }
+}

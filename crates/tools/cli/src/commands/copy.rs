@@ -1,0 +1,422 @@
+//! `import --from`: copies the keys of a running Redis server with their times of expiry. Databases
+//! keep their numbers, unless a single one is copied.
+//!
+//! ```text
+//! source: SCAN ─▶ TYPE ─▶ GET or DUMP, PEXPIRETIME ─▶ batches ─▶ the store, here or on a server
+//!           └─ keys that change meanwhile ─▶ once more, until none has changed
+//! ```
+//!
+//! Invariants:
+//! - If the command succeeds, the target has every write that the source acknowledged before its
+//!   end, also removals.
+//! - Copying again is safe: it overwrites keys with the current values of the source.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use aryavarth::limits::MAX_VALUE_LENGTH;
+use aryavarth_resp::{Value, cmd};
+use aryavarth_types::catalog::Entry;
+use aryavarth_types::glob::Pattern;
+use serde_json::json;
+
+use super::definitions::Definitions;
+use super::fill::{Acknowledge, Filler, OnRefusal, Unfit};
+use super::skipped::Skipped;
+use super::{Context, Location, address};
+use crate::arguments::Import;
+use crate::exit::Exit;
+use crate::failure::{Failure, Result, warn};
+use crate::formats::Operation;
+use crate::output::{Output, Style, counted};
+use crate::progress::{Progress, Unit};
+use crate::remote::{
+    Changes, Effect, Endpoint, Item, Link, Pages, Seen, Selection, ServerKind, Times, at_each,
+    catalog, databases, search_indexes, size, visit_records,
+};
+use crate::store::{Flow, Record};
+
+/// How long to copy changed keys, after all keys were copied once.
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of changed keys that are read together.
+const PAGE: usize = 1000;
+/// Number of pages after which the source is asked for its changes, so that it need not keep many.
+const PAGES_BETWEEN: usize = 16;
+
+/// Runs the command. Fails with [`Exit::Unreachable`] if the connection to the source breaks; the
+/// keys copied before remain. Fails with [`Exit::OutcomeUnknown`] if the target lacks writes of the
+/// source. See [`Skipped::judge`] for what cannot be copied.
+pub fn run(url: &str, arguments: &Import, context: &Context, output: &mut Output) -> Result<()> {
+    let endpoint = source(url, arguments, context, output.style())?;
+    let name = endpoint.address.to_string();
+    let mut link = endpoint.connect().map_err(|failure| failure.prefixed("--from"))?;
+    let mut source = Source::watch(&mut link, arguments)?;
+    let selected = match context.location() {
+        Location::Server(endpoint) => endpoint.address.database.unwrap_or(0),
+        Location::Directory(_) => 0,
+    };
+    let ingest = context.fill()?;
+    let style = output.style();
+    let mut filler = Filler::new(ingest, arguments.batch, Acknowledge::Nothing, output);
+    filler.on_refusal = OnRefusal::Skip;
+    let mut skipped = Skipped::default();
+    let mut copy = Copy {
+        source: &mut source,
+        selected,
+        current: selected,
+        changed: 0,
+        rewritten: 0,
+        filler: &mut filler,
+        skipped: &mut skipped,
+        definitions: Definitions::new(arguments, endpoint.address.database, context, style),
+        style,
+    };
+    let read = copy.run(&mut link);
+    let (changed, rewritten) = (copy.changed, copy.rewritten);
+    let (stored, outcome) = skipped.finish(filler, read, style);
+    let copied = stored.saturating_sub(rewritten);
+    // Closing the store may have taken long.
+    outcome.and_then(|()| source.check_end(&name)).map_err(|failure| match copied {
+        0 => failure,
+        _ => {
+            let part = counted(copied, "key");
+            failure.after_part(&format!("copying {part} (it is safe to run the command again)"))
+        }
+    })?;
+    let json = json!({ "records": copied, "changes": changed, "skipped": skipped });
+    let changes = match changed {
+        0 => String::new(),
+        _ => format!(", then {} made meanwhile", counted(changed, "change")),
+    };
+    let copied = counted(copied, "key");
+    output.result(&json, &format!("copied {copied} from {name}{changes}{}", skipped.suffix()))?;
+    skipped.judge(arguments, style)
+}
+
+fn source(url: &str, arguments: &Import, context: &Context, style: Style) -> Result<Endpoint> {
+    // A single name, such as dump.rdb, is more likely a file than a host.
+    if !url.contains(':') && url.parse::<u16>().is_err() {
+        let message = "--from takes PORT, HOST:PORT, or a URL such as redis://host:6379";
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    let mut address = address("--from", url, style)?;
+    if let Some(database) = arguments.db {
+        address.database = Some(database);
+    }
+    Endpoint::of_url(context.server(), address)
+}
+
+/// What is copied, and what has changed in it.
+struct Source {
+    /// The databases to copy. Empty if the user has chosen the one that is selected.
+    databases: BTreeSet<u64>,
+    pattern: Option<Vec<u8>>,
+    times: Times,
+    changes: Changes,
+    /// The copied keys of a chosen database. Changes are reported without their database, so a
+    /// missing key may belong to another one.
+    copied: Option<Seen>,
+    /// The number of keys that had expired when the last changes were copied, if known.
+    expired: Option<u64>,
+    /// The number of writes until then, if known, and if several databases are copied.
+    writes: Option<u64>,
+}
+
+impl Source {
+    fn watch(link: &mut Link, arguments: &Import) -> Result<Source> {
+        // Before anything is read, so that no change is missed.
+        let changes = Changes::watch(link)?;
+        let chosen = link.endpoint().address.database;
+        let databases = match chosen {
+            Some(_) => BTreeSet::new(),
+            None => numbers(link)?,
+        };
+        let pattern = arguments.pattern.as_ref().map(|text| text.as_encoded_bytes().to_vec());
+        let (times, copied) = (Times::of(link)?, chosen.map(|_| Seen::new()));
+        Ok(Source { databases, pattern, times, changes, copied, expired: None, writes: None })
+    }
+
+    /// The databases to select. `None` stands for the one that is selected.
+    fn selections(&self) -> Vec<Option<u64>> {
+        match self.databases.is_empty() {
+            true => vec![None],
+            false => self.databases.iter().copied().map(Some).collect(),
+        }
+    }
+
+    /// The keys of a node that have changed since the last call.
+    fn take_changed(&mut self, node: usize) -> Vec<Vec<u8>> {
+        let pattern = self.pattern.as_deref().map(Pattern::new);
+        let mut keys = self.changes.nodes[node].take();
+        keys.retain(|key| pattern.as_ref().is_none_or(|pattern| pattern.matches(key)));
+        keys
+    }
+
+    /// Fails if clients have written since the last changes were copied.
+    fn check_end(&mut self, name: &str) -> Result<()> {
+        self.changes.collect()?;
+        self.changes.check_leaders()?;
+        self.changes.check_statistics().map_err(hinted)?;
+        let (mut present, mut gone) = (0, 0);
+        for node in 0..self.changes.nodes.len() {
+            let mut keys = self.take_changed(node);
+            for database in self.selections() {
+                let link = self.changes.nodes[node].reader()?;
+                database.map_or(Ok(()), |database| link.select(database))?;
+                let mut missing = Vec::new();
+                for key in keys {
+                    let exists = link.ask(&cmd("EXISTS").arg(&key), Effect::Reads)?;
+                    if exists == Value::Integer(0) {
+                        missing.push(key);
+                    } else {
+                        present += 1;
+                    }
+                }
+                keys = missing;
+            }
+            keys.retain(|key| self.copied.as_mut().is_none_or(|copied| copied.forget(key)));
+            gone += keys.len() as u64;
+        }
+        // Without a write, a key of the same name has left another database.
+        if present > 0 && self.writes.is_some() && self.changes.writes()? == self.writes {
+            gone += std::mem::take(&mut present);
+        }
+        // Keys expire in the target by themselves.
+        if gone > 0 {
+            let expired = self.changes.expired()?.zip(self.expired);
+            gone = gone.saturating_sub(expired.map_or(0, |(now, before)| now - before.min(now)));
+        }
+        if present + gone == 0 { Ok(()) } else { Err(still_written(name)) }
+    }
+}
+
+/// The databases with keys, and the first one.
+fn numbers(link: &mut Link) -> Result<BTreeSet<u64>> {
+    let mut found = databases(link).map_err(|failure| {
+        failure.hinted_if_bare(Exit::Refused, "name the database to copy with --db")
+    })?;
+    found.insert(0);
+    Ok(found)
+}
+
+fn still_written(name: &str) -> Failure {
+    let text = format!("clients still write to {name}, so the copy lacks the last changes");
+    hinted(Failure::new(Exit::OutcomeUnknown, text))
+}
+
+fn hinted(failure: Failure) -> Failure {
+    let advice = "stop the clients of the source, then copy again to an empty target";
+    failure.hinted(Exit::OutcomeUnknown, advice)
+}
+
+struct Copy<'c, 'o> {
+    source: &'c mut Source,
+    /// The database of the target that the user has selected.
+    selected: u64,
+    /// The database of the target that is written now.
+    current: u64,
+    /// Number of changed keys that were copied.
+    changed: u64,
+    /// Number of writes for them. A key may exist in several databases.
+    rewritten: u64,
+    filler: &'c mut Filler<'o>,
+    skipped: &'c mut Skipped,
+    definitions: Definitions,
+    style: Style,
+}
+
+impl Copy<'_, '_> {
+    /// Copies everything, and then changes until there are no more.
+    fn run(&mut self, link: &mut Link) -> Result<()> {
+        for database in self.source.selections() {
+            self.copy_database(link, database)?;
+        }
+        self.note_indexes(link)?;
+        let begun = now();
+        let mut entries = Vec::new();
+        loop {
+            // A slow round alone is no sign that clients still write.
+            let is_last = begun.elapsed() > FOLLOW_TIMEOUT;
+            self.copy_catalog(link, &mut entries)?;
+            self.filler.submit()?;
+            self.filler.await_commits()?;
+            self.source.expired = self.source.changes.expired()?;
+            if self.source.databases.len() > 1 {
+                self.source.writes = self.source.changes.writes()?;
+            }
+            self.source.changes.collect()?;
+            if !self.copy_new_databases(link)? && self.copy_changes()? == 0 {
+                return Ok(());
+            }
+            if is_last {
+                return Err(still_written(link.name()));
+            }
+        }
+    }
+
+    /// Selects a database, and the one of the target with the same number. If only the first has
+    /// keys, or the user has chosen one, the target is the one that the user has selected.
+    fn select(&mut self, link: &mut Link, database: Option<u64>) -> Result<()> {
+        database.map_or(Ok(()), |database| link.select(database))?;
+        let is_alone = self.source.databases.len() <= 1;
+        let target = database.filter(|_| !is_alone).unwrap_or(self.selected);
+        if target != self.current {
+            self.filler.select(target)?;
+            self.current = target;
+        }
+        Ok(())
+    }
+
+    fn copy_database(&mut self, link: &mut Link, database: Option<u64>) -> Result<()> {
+        self.select(link, database)?;
+        let mut progress = Progress::new("copying", Unit::Entries);
+        // The keys of the cluster's nodes that were reached so far.
+        let (mut seen, mut total) = (0, self.source.pattern.is_none().then_some(0));
+        at_each(link, |link| {
+            if let Some(total) = &mut total {
+                *total += size(link)?;
+            }
+            let mut pages = Pages::of(Selection { pattern: self.source.pattern.clone() });
+            let mut number = 0_usize;
+            while let Some(keys) = pages.next(link)? {
+                visit_records(link, keys, Some(self.source.times), &mut |item| {
+                    seen += 1;
+                    self.store(item)?;
+                    progress.update(seen, total);
+                    Ok(Flow::Continue)
+                })?;
+                number += 1;
+                if number.is_multiple_of(PAGES_BETWEEN) {
+                    self.source.changes.collect()?;
+                }
+                if self.source.changes.are_many() {
+                    self.copy_changes()?;
+                    self.select(link, database)?;
+                }
+            }
+            Ok(Flow::Continue)
+        })
+    }
+
+    fn store(&mut self, item: Item) -> Result<()> {
+        match item {
+            Item::Record(Record { key, value, tag, expires_at, .. }) => {
+                if let Some(copied) = &mut self.source.copied {
+                    copied.is_new(&key);
+                }
+                let set = Operation::Set { key, value, tag, expires_at };
+                self.skipped.store(set, self.filler)?;
+            }
+            Item::Unreadable { kind, .. } => *self.skipped.types.entry(kind).or_default() += 1,
+            Item::Vanished(_) => self.skipped.vanished += 1,
+        }
+        Ok(())
+    }
+
+    /// Copies databases that have got their first keys. Returns whether there are any.
+    fn copy_new_databases(&mut self, link: &mut Link) -> Result<bool> {
+        if self.source.databases.is_empty() {
+            return Ok(false);
+        }
+        let new: Vec<u64> = numbers(link)?.difference(&self.source.databases).copied().collect();
+        for database in &new {
+            if self.selected != 0 {
+                let text = "several databases cannot be copied into one: choose one with --db";
+                return Err(Failure::new(Exit::Usage, text));
+            }
+            self.source.databases.insert(*database);
+            self.copy_database(link, Some(*database))?;
+        }
+        Ok(!new.is_empty())
+    }
+
+    /// Copies the known changes. Returns the number of writes.
+    fn copy_changes(&mut self) -> Result<u64> {
+        let begun = self.rewritten;
+        for node in 0..self.source.changes.nodes.len() {
+            let keys = self.source.take_changed(node);
+            if keys.is_empty() {
+                continue;
+            }
+            let before = self.rewritten;
+            let mut link = self.source.changes.nodes[node].take_reader()?;
+            for database in self.source.selections() {
+                self.select(&mut link, database)?;
+                for page in keys.chunks(PAGE) {
+                    visit_records(
+                        &mut link,
+                        page.to_vec(),
+                        Some(self.source.times),
+                        &mut |item| self.store_change(item).map(|()| Flow::Continue),
+                    )?;
+                }
+            }
+            self.source.changes.nodes[node].keep_reader(link);
+            self.changed += (self.rewritten - before).min(keys.len() as u64);
+        }
+        Ok(self.rewritten - begun)
+    }
+
+    /// Gives a key of the target its new state.
+    fn store_change(&mut self, item: Item) -> Result<()> {
+        let key = match &item {
+            Item::Record(record) if record.value.len() <= MAX_VALUE_LENGTH => {
+                self.rewritten += 1;
+                return self.store(item);
+            }
+            Item::Record(Record { key, .. }) | Item::Unreadable { key, .. } => {
+                let key = key.clone();
+                self.store(item)?;
+                key
+            }
+            Item::Vanished(key) => key.clone(),
+        };
+        let is_foreign = self.source.copied.as_mut().is_some_and(|copied| !copied.forget(&key));
+        let remove = Operation::Remove { key };
+        if is_foreign || Unfit::of(&remove).is_some() {
+            return Ok(());
+        }
+        self.rewritten += 1;
+        self.skipped.store(remove, self.filler)
+    }
+
+    /// Names the search indexes of a Redis as lost. Those of an Aryavarth are copied with its catalog.
+    fn note_indexes(&mut self, link: &mut Link) -> Result<()> {
+        let count = search_indexes(link)?.len() as u64;
+        if count == 0 || ServerKind::from_info(&link.info("default")?) != ServerKind::Redis {
+            return Ok(());
+        }
+        let text = format!("{} (`migrate` takes indexes over)", counted(count, "search index"));
+        // Each master of a cluster has the same ones.
+        if !self.skipped.other_data.contains(&text) {
+            self.skipped.other_data.push(text);
+        }
+        Ok(())
+    }
+
+    /// Copies the entries of the catalog that are not in `copied`.
+    fn copy_catalog(&mut self, link: &mut Link, copied: &mut Vec<Entry>) -> Result<()> {
+        let mut entries = Vec::new();
+        for read in [catalog::libraries, catalog::indexes] {
+            match read(link) {
+                Err(Failure::Reported { exit: Exit::Refused, message, .. }) => {
+                    if !std::mem::replace(&mut self.skipped.libraries_unknown, true) {
+                        let text = format!("functions or indexes are not copied: {message}");
+                        warn(self.style, Exit::Refused, &text);
+                    }
+                }
+                read => entries.extend(read?),
+            }
+        }
+        for entry in entries.iter().filter(|entry| !copied.contains(entry)) {
+            self.skipped.store_entry(entry, &mut self.definitions, self.filler)?;
+        }
+        *copied = entries;
+        Ok(())
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "a timeout for a server is no part of the store")]
+fn now() -> Instant {
+    Instant::now()
+}

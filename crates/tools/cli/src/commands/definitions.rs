@@ -1,0 +1,79 @@
+//! Decides which libraries of functions and which indexes an import adds to its target.
+
+use std::collections::BTreeSet;
+
+use aryavarth_types::catalog::{Entry, IfExists};
+
+use super::Context;
+use super::fill::Filler;
+use crate::arguments::Import;
+use crate::exit::Exit;
+use crate::failure::{Result, warn};
+use crate::output::Style;
+use crate::store::Added;
+
+/// Indexes belong to database 0.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Indexes {
+    Wanted,
+    OtherSource,
+    OtherTarget,
+}
+
+pub struct Definitions {
+    if_exists: IfExists,
+    indexes: Indexes,
+    /// The entries that this import has brought. It may bring newer versions of them.
+    own: BTreeSet<String>,
+    style: Style,
+}
+
+impl Definitions {
+    /// `database` is the only one that is imported, if the user has chosen one.
+    pub fn new(
+        arguments: &Import,
+        database: Option<u64>,
+        context: &Context,
+        style: Style,
+    ) -> Definitions {
+        let indexes = match database {
+            Some(1..) => Indexes::OtherSource,
+            _ if context.has_first_database() => Indexes::Wanted,
+            _ => Indexes::OtherTarget,
+        };
+        let if_exists =
+            if arguments.replace_definitions { IfExists::Replace } else { IfExists::Refuse };
+        Definitions { if_exists, indexes, own: BTreeSet::new(), style }
+    }
+
+    /// Adds an entry if it is wanted. Prints a warning and returns false if the target cannot take it.
+    pub fn add(&mut self, entry: &Entry, filler: &mut Filler<'_>) -> Result<bool> {
+        let title = title(entry);
+        let if_exists = if self.own.contains(&title) { IfExists::Replace } else { self.if_exists };
+        let why = match self.indexes {
+            Indexes::OtherSource if entry.is_index() => return Ok(true),
+            Indexes::OtherTarget if entry.is_index() => "only database 0 has indexes",
+            _ => match (filler.add_entry(entry, if_exists)?, if_exists) {
+                (Added::Yes, _) => {
+                    self.own.insert(title);
+                    return Ok(true);
+                }
+                (Added::NameIsTaken, IfExists::Refuse) => {
+                    "a different one in the target has one of its names (see --replace-definitions)"
+                }
+                (Added::NameIsTaken, IfExists::Replace) => "another index has one of its names",
+            },
+        };
+        self.warn(entry, why);
+        Ok(false)
+    }
+
+    pub fn warn(&self, entry: &Entry, why: &str) {
+        warn(self.style, Exit::Input, &format!("skipped {}: {why}", title(entry)));
+    }
+}
+
+pub fn title(entry: &Entry) -> String {
+    let kind = if entry.is_index() { "search index" } else { "function library" };
+    format!("the {kind} \"{}\"", entry.name().escape_ascii())
+}

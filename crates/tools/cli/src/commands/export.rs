@@ -1,0 +1,185 @@
+//! `export`: writes all databases and functions to a file, or fails and names what the file cannot keep. The
+//! records of a directory are in the order in which they were stored, those of a server in no particular order.
+
+pub(super) mod losses;
+mod rdb;
+pub(super) mod source;
+
+use aryavarth::{Error, ValueTag};
+use aryavarth_types::catalog::Entry;
+use serde_json::json;
+
+use self::losses::{Losses, OnLoss};
+use self::source::Source;
+use super::unreadable::UnreadableKeys;
+use super::{Context, Location};
+use crate::arguments::Export as Arguments;
+use crate::exit::Exit;
+use crate::failure::{Failure, Result, finding, print_to_stderr, warn};
+use crate::files::{Place, Target, note_rdb_file};
+use crate::formats::{ExportFormat, Format, LeftOut, write_entry};
+use crate::output::{Output, Style, counted, to_json};
+use crate::store::Flow;
+
+/// Runs the command. Fails with [`Exit::Corrupt`] at the first corrupt record, or with
+/// `--skip-damaged` after all others are written. Fails with [`Exit::Input`] if the file would lack
+/// something else, unless there is `--allow-loss`.
+pub fn run(arguments: &Arguments, context: &Context, output: &mut Output) -> Result<()> {
+    let on_corruption =
+        if arguments.skip_damaged { OnCorruption::LeaveOut } else { OnCorruption::Stop };
+    let style = output.style();
+    let format = match arguments.format {
+        Some(format) => format,
+        None => ExportFormat::of(&arguments.file)?,
+    };
+    let mut source = Source::open(context, on_corruption)?;
+    let mut target = Target::create(&arguments.file, output)?;
+    let may_skip = arguments.skip_unreadable || arguments.skip_damaged || arguments.allow_loss;
+    let unreadable = UnreadableKeys::new(may_skip, style);
+    let mut corruption = Corruption { on_corruption, style, left_out: 0, unreadable };
+    let mut lost = Losses::default();
+    if let Source::Directory(_, skipped) = &source {
+        skipped.iter().for_each(|error| corruption.leave_out(error));
+    }
+    let entries = source.catalog(context, &mut corruption, &mut lost)?;
+    let written = match format {
+        ExportFormat::Rdb(newest) => {
+            rdb::write(&mut source, &entries, &mut target, newest, &mut corruption, &mut lost)?
+        }
+        ExportFormat::Records(format) => {
+            write_catalog(&entries, &mut target, format, &mut lost)?;
+            write_lines(&mut source, &mut target, format, &mut corruption, &mut lost)?
+        }
+    };
+    lost.judge(if arguments.allow_loss { OnLoss::Warn } else { OnLoss::Fail }, style)?;
+    target.finish()?;
+    if let (Location::Directory(directory), ExportFormat::Rdb(_), Place::File(file)) =
+        (context.location(), format, &arguments.file)
+    {
+        note_rdb_file(directory, file)?;
+    }
+    report(&arguments.file, written, &corruption, output)?;
+    let invalid = if arguments.skip_damaged { corruption.unreadable.count() } else { 0 };
+    let left_out = corruption.left_out + invalid;
+    if left_out == 0 {
+        return Ok(());
+    }
+    let places = counted(left_out, "corrupt place");
+    let message = format!("skipped {places}{}", source.caveat());
+    Err(Failure::new(Exit::Corrupt, message))
+}
+
+fn write_catalog(
+    entries: &[Entry],
+    target: &mut Target<'_>,
+    format: Format,
+    lost: &mut Losses,
+) -> Result<()> {
+    let mut lines = Vec::new();
+    for entry in entries {
+        match (format, entry) {
+            (Format::Jsonl, _) => write_entry(entry, &mut lines),
+            (Format::Tsv | Format::Lines, Entry::Library(_)) => lost.libraries += 1,
+            (Format::Tsv | Format::Lines, Entry::Index(_)) => lost.indexes += 1,
+        }
+    }
+    target.write(&lines)
+}
+
+/// Writes one record per line, and returns the number of records.
+fn write_lines(
+    source: &mut Source,
+    target: &mut Target<'_>,
+    format: Format,
+    corruption: &mut Corruption,
+    lost: &mut Losses,
+) -> Result<u64> {
+    let (is_part, mut line) = (source.is_part(), Vec::new());
+    let (mut written, mut unread) = (0, Losses::default());
+    source.records(corruption, &mut unread, &mut |database, record| {
+        let database = if is_part { 0 } else { database };
+        if format != Format::Jsonl && (database > 0 || record.tag != ValueTag::PLAIN) {
+            *if database > 0 { &mut lost.other_databases } else { &mut lost.collections } += 1;
+            return Ok(Flow::Continue);
+        }
+        line.clear();
+        let held = format.write(database, &record, &mut line);
+        held.map_err(|detail| Failure::new(Exit::Input, detail))?;
+        if written == 0 {
+            format.protect_start(&mut line);
+        }
+        target.write(&line)?;
+        written += 1;
+        match format.leaves_out(&record, written) {
+            Some(LeftOut::Key) => lost.names += 1,
+            Some(LeftOut::Expiry) => lost.deadlines += 1,
+            None => {}
+        }
+        Ok(Flow::Continue)
+    })?;
+    (lost.keyspaces, lost.unknown_types) = (unread.keyspaces, unread.unknown_types);
+    lost.typed_keyspaces = unread.typed_keyspaces;
+    Ok(written)
+}
+
+/// What to do with a corrupt record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnCorruption {
+    /// Fail, and write no file.
+    Stop,
+    /// Write all other records.
+    LeaveOut,
+}
+
+/// Corrupt records, and intact records with invalid values.
+pub struct Corruption {
+    on_corruption: OnCorruption,
+    style: Style,
+    left_out: u64,
+    unreadable: UnreadableKeys,
+}
+
+impl Corruption {
+    fn stopping() -> Corruption {
+        let unreadable = UnreadableKeys::ignored();
+        Corruption {
+            on_corruption: OnCorruption::Stop,
+            style: Style::Text,
+            left_out: 0,
+            unreadable,
+        }
+    }
+
+    /// Skips a record that cannot be read, if the user wants that.
+    fn leave_out_one(&mut self, error: Error) -> Result<()> {
+        if self.on_corruption == OnCorruption::Stop || !is_of_one_record(&error) {
+            return Err(error.into());
+        }
+        self.leave_out(&error);
+        Ok(())
+    }
+
+    fn leave_out(&mut self, error: &Error) {
+        warn(self.style, Exit::Corrupt, &format!("skipped: {}", finding(error)));
+        self.left_out += 1;
+    }
+}
+
+/// Whether reading can continue after `error`.
+fn is_of_one_record(error: &Error) -> bool {
+    error.is_corruption() || matches!(error, Error::Io { .. })
+}
+
+/// Prints the result, on standard error if the records go to standard output.
+fn report(place: &Place, written: u64, corruption: &Corruption, output: &mut Output) -> Result<()> {
+    let mut json = json!({ "records": written, "damaged": corruption.left_out });
+    let mut text = format!("exported {}", counted(written, "record"));
+    corruption.unreadable.add_to_result(&mut json, &mut text);
+    if !place.is_standard_output() {
+        return output.result(&json, &text);
+    }
+    if output.style() == Style::Json {
+        print_to_stderr(&to_json(&json));
+    }
+    Ok(())
+}

@@ -1,0 +1,202 @@
+//! `export FILE.rdb`: all databases as an RDB file, which Redis or Valkey load at their start.
+
+use std::io::{self, Write};
+
+use aryavarth::UnixMillis;
+use aryavarth_diagnostics::rdb_header::Header;
+use aryavarth_types::catalog::Entry;
+use aryavarth_types::dump::{Key, Reader, Value};
+use aryavarth_types::rdb::{Format, RdbWriter};
+use aryavarth_types::types::{self, ValueType};
+
+use super::losses::Losses;
+use super::source::{Counter, Source, databases};
+use super::{Corruption, OnCorruption};
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+use crate::files::Target;
+use crate::remote::now;
+use crate::spelling::named;
+use crate::store::{Directory, Flow, dump_failure};
+
+type Writer<'t, 'a> = RdbWriter<Sink<'t, 'a>>;
+
+/// Writes everything to `target`, and returns the number of keys. The file has the oldest format that keeps
+/// all data, up to `newest`.
+pub fn write(
+    source: &mut Source,
+    entries: &[Entry],
+    target: &mut Target<'_>,
+    newest: Format,
+    corruption: &mut Corruption,
+    lost: &mut Losses,
+) -> Result<u64> {
+    let format = oldest_format(source, newest)?;
+    let seconds = (now().0 / 1000).to_string();
+    let mut settings = vec![("redis-bits", "64"), ("ctime", &seconds)];
+    let mark = match source {
+        Source::Directory(directory, _) => {
+            Some(Header::new(directory.store.id(), directory.store.last_version()).setting())
+        }
+        // Its keys are not read at one position.
+        Source::Server(_) => None,
+    };
+    settings.extend(mark.as_ref().map(|(name, value)| (*name, value.as_str())));
+    let mut writer = RdbWriter::begin(Sink(target), format, &settings).map_err(failure)?;
+    writer.catalog(entries).map_err(failure)?;
+    let written = match source {
+        Source::Directory(directory, _) => {
+            write_directory(directory, &mut writer, corruption, lost)?
+        }
+        Source::Server(_) => write_records(source, &mut writer, corruption, lost)?,
+    };
+    lost.field_deadlines = writer.lost_field_deadlines();
+    lost.producers = writer.lost_producers();
+    writer.finish().map_err(failure)?;
+    Ok(written)
+}
+
+/// What a key has that Redis 7.0 lacks.
+struct Features {
+    /// Of fields of a hash.
+    has_deadlines: bool,
+    /// Of a stream.
+    has_producers: bool,
+}
+
+/// Reads all keys, as the header of the file depends on the answer.
+fn oldest_format(source: &mut Source, newest: Format) -> Result<Format> {
+    let (lost, mut format) = (&mut Losses::default(), Format::Redis7);
+    if newest == format {
+        return Ok(format);
+    }
+    // Returns whether further keys could change the format.
+    let mut note = |Features { has_deadlines, has_producers }| {
+        format = match newest {
+            Format::Redis8_6 if has_producers => newest,
+            Format::Redis8_6 if has_deadlines => Format::Redis7_4,
+            _ if has_deadlines => newest,
+            _ => format,
+        };
+        format != newest
+    };
+    if let Source::Directory(directory, _) = source {
+        let reader = Reader::new(&directory.store)?.salvaging();
+        for (_, keyspace) in databases(directory, lost)? {
+            // The export itself reports what cannot be read.
+            for entry in keyspace.export()?.flatten() {
+                let has_deadlines = reader.field_deadlines(&entry).is_ok_and(|count| count > 0);
+                let has_producers = reader.has_producers(&entry).unwrap_or(false);
+                if !note(Features { has_deadlines, has_producers }) {
+                    return Ok(newest);
+                }
+            }
+        }
+        return Ok(format);
+    }
+    source.records(&mut Corruption::stopping(), lost, &mut |_, record| {
+        let deadlines = types::field_deadlines(record.tag, &record.value, UnixMillis(0));
+        let has_producers = record.tag == ValueType::Stream.tag()
+            && types::unpack(record.tag, &record.value).is_some_and(|it| it.has_producers());
+        let features = Features { has_deadlines: !deadlines.is_empty(), has_producers };
+        Ok(if note(features) { Flow::Continue } else { Flow::Stop })
+    })?;
+    Ok(format)
+}
+
+fn write_directory(
+    directory: &Directory,
+    writer: &mut Writer<'_, '_>,
+    corruption: &mut Corruption,
+    lost: &mut Losses,
+) -> Result<u64> {
+    let reader = match corruption.on_corruption {
+        OnCorruption::Stop => Reader::new(&directory.store)?,
+        OnCorruption::LeaveOut => Reader::new(&directory.store)?.salvaging(),
+    };
+    let (mut counter, mut written) = (Counter::new(), 0);
+    for (database, keyspace) in databases(directory, lost)? {
+        // The reader of the file may have fewer databases.
+        if !keyspace.is_empty() {
+            writer.database(database, keyspace.len()).map_err(failure)?;
+        }
+        counter.total += keyspace.len();
+        for entry in keyspace.export()? {
+            match entry {
+                Ok(entry) if ValueType::of(entry.tag, &entry.value).is_none() => {
+                    lost.unknown_types += 1
+                }
+                Ok(entry) => {
+                    let name = named(&entry.key);
+                    let key = reader.key(entry);
+                    match key.and_then(|key| key.map_or(Ok(0), |key| writer.key(&key).map(|()| 1)))
+                    {
+                        Ok(count) => written += count,
+                        Err(error) => corruption.unreadable.skip_invalid(error, |other| {
+                            other.downcast().map_or_else(
+                                |it| dump_failure(it).prefixed(&name),
+                                |Unwritten(failure)| failure,
+                            )
+                        })?,
+                    }
+                }
+                Err(error) => corruption.leave_out_one(error)?,
+            }
+            reader.take_unreadable().iter().for_each(|error| corruption.leave_out(error));
+            counter.count();
+        }
+    }
+    Ok(written)
+}
+
+fn write_records(
+    source: &mut Source,
+    writer: &mut Writer<'_, '_>,
+    corruption: &mut Corruption,
+    lost: &mut Losses,
+) -> Result<u64> {
+    let (mut selected, mut written) = (None, 0);
+    source.records(corruption, lost, &mut |database, record| {
+        if selected.replace(database) != Some(database) {
+            writer.database(database, 0).map_err(failure)?;
+        }
+        let object = types::unpack(record.tag, &record.value).ok_or_else(|| {
+            Failure::new(Exit::Corrupt, format!("the value of {} is malformed", named(&record.key)))
+        })?;
+        let expires_at = record.expires_at.map(|at| at.0);
+        let key = Key { name: record.key, expires_at, value: Value::Whole(object) };
+        written += 1;
+        writer.key(&key).map(|()| Flow::Continue).map_err(failure)
+    })?;
+    Ok(written)
+}
+
+/// Passes the bytes of the file to the target.
+struct Sink<'t, 'a>(&'t mut Target<'a>);
+
+/// A failure of the target, on its way through the writer.
+#[derive(Debug)]
+struct Unwritten(Failure);
+
+impl std::fmt::Display for Unwritten {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("cannot write the export")
+    }
+}
+
+impl std::error::Error for Unwritten {}
+
+impl Write for Sink<'_, '_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes).map_err(|failure| io::Error::other(Unwritten(failure)))?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn failure(error: io::Error) -> Failure {
+    error.downcast().map_or_else(dump_failure, |Unwritten(failure)| failure)
+}

@@ -1,0 +1,262 @@
+//! `import`: loads the records of a file in batches. `import --from` is in [`copy`](super::copy),
+//! and that of RDB files of Redis in [`rdb`].
+//!
+//! If a line is invalid, all records before it are stored, and the message contains their number.
+//! With `--skip-unreadable`, the line is named in a warning, and the import continues.
+
+mod rdb;
+
+use aryavarth::KvStore;
+use aryavarth::disk::OsDisk;
+use aryavarth::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
+use aryavarth_types::rdb::is_rdb_file;
+use serde_json::json;
+
+use self::rdb::Databases;
+use super::definitions::Definitions;
+use super::fill::{Acknowledge, Filler, OnRefusal, Unfit};
+use super::unreadable::{self, UnreadableKeys};
+use super::{Context, copy};
+use crate::arguments::Import;
+use crate::command_line::CommandLine;
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+use crate::files::{Place, Source};
+use crate::formats::{Foreign, Format, Item};
+use crate::logical_backup;
+use crate::output::{Output, Style, counted};
+use crate::progress::{Progress, Unit};
+
+/// Maximum length of a line, in bytes: the longest key and value with every byte written as
+/// `\u00xx`, and the field names. Collections of short elements are packed more densely.
+const MAX_LINE_LENGTH: usize = 6 * MAX_KEY_LENGTH + 16 * MAX_VALUE_LENGTH + 1024;
+
+/// Runs the command. Fails with [`Exit::Input`] at an invalid line.
+pub fn run(arguments: Import, context: &Context, output: &mut Output) -> Result<()> {
+    match (&arguments.from, &arguments.file) {
+        (Some(url), _) => copy::run(url, &arguments, context, output),
+        (None, Some(place)) => from_file(place, &arguments, context, output),
+        (None, None) => Err(Failure::new(Exit::Usage, "name a file, or a server with --from")),
+    }
+}
+
+fn from_file(
+    place: &Place,
+    arguments: &Import,
+    context: &Context,
+    output: &mut Output,
+) -> Result<()> {
+    refuse_directory(place, context)?;
+    let mut source = Source::open(place)?;
+    let format = match arguments.format {
+        Some(format) => format,
+        None => {
+            let start = source.start(Foreign::START)?;
+            if is_rdb_file(&start) {
+                return rdb::run(source, &place.input_name(), arguments, context, output);
+            }
+            let format = Format::of(place);
+            if source.length.is_some() {
+                refuse_foreign(place, &start, format.as_ref().ok(), context)?;
+            }
+            format?
+        }
+    };
+    refuse_selection(arguments, format)?;
+    let ingest = context.fill()?;
+    let acknowledge = Acknowledge::of(arguments);
+    let mut definitions = Definitions::new(arguments, arguments.db, context, output.style());
+    let mut unreadable = UnreadableKeys::new(arguments.skip_unreadable, output.style());
+    let mut filler = Filler::new(ingest, arguments.batch, acknowledge, output);
+    if arguments.skip_unreadable {
+        filler.on_refusal = OnRefusal::Skip;
+    }
+    let mut databases = Databases::new(arguments, context);
+    let file = (source, format, place.input_name());
+    let read = lines(&mut filler, &mut databases, &mut definitions, &mut unreadable, file);
+    let result = finish(&mut filler, read);
+    report_refused(&filler, &mut unreadable)?;
+    let (records, batches) = (filler.stored, filler.batches);
+    let closed = filler.close();
+    result?;
+    closed?;
+    if output.style() == Style::Text && acknowledge == Acknowledge::EachBatch {
+        return Ok(());
+    }
+    let mut json = json!({ "records": records, "batches": batches });
+    let mut text = format!("imported {}", counted(records, "record"));
+    unreadable.add_to_result(&mut json, &mut text);
+    output.result(&json, &text)
+}
+
+/// Reports the records that were skipped because the server has refused them.
+fn report_refused(filler: &Filler<'_>, unreadable: &mut UnreadableKeys) -> Result<()> {
+    filler.reasons.iter().try_for_each(|reason| match reason {
+        Failure::Reported { message, .. } => unreadable.skip(message),
+        Failure::Shown { .. } | Failure::ReaderGone => Ok(()),
+    })
+}
+
+/// Fails with [`Exit::Input`] if the file is a directory, such as a store or a backup.
+fn refuse_directory(place: &Place, context: &Context) -> Result<()> {
+    let Place::File(path) = place else { return Ok(()) };
+    if !path.is_dir() {
+        return Ok(());
+    }
+    let shown = path.display();
+    let restore = CommandLine::in_directory("NEW").words("restore").argument(path);
+    let (text, advice) = if logical_backup::is_in(path) {
+        let text = format!("{shown} is a backup, not a file");
+        (text, format!("{restore} creates a store from it"))
+    } else if matches!(KvStore::folder(&OsDisk::new(), path), Ok(Some(_))) {
+        let export = CommandLine::in_directory(path).words("export all.jsonl");
+        let import = context.command_line().words("import all.jsonl");
+        let text = format!("{shown} is a store or a backup, not a file");
+        (text, format!("{restore} copies it, and {export}, then {import} adds its records"))
+    } else {
+        return Err(Failure::new(Exit::Input, format!("{shown} is a directory, not a file")));
+    };
+    Err(Failure::new(Exit::Input, text).hinted(Exit::Input, advice))
+}
+
+/// Fails with [`Exit::Usage`] if there are options that apply only to keys of Redis.
+fn refuse_selection(arguments: &Import, format: Format) -> Result<()> {
+    let has_databases = format == Format::Jsonl;
+    if !arguments.strict && (has_databases || arguments.db.is_none()) && arguments.pattern.is_none()
+    {
+        return Ok(());
+    }
+    let text = "--match, --db and --strict are for --from, and for RDB files of Redis";
+    Err(Failure::new(Exit::Usage, text))
+}
+
+/// How to copy the keys of an append-only file.
+pub fn advice_to_copy(context: &Context) -> String {
+    let import = context.command_line().words("import --from redis://127.0.0.1:PORT");
+    format!("start redis-server with this file, then copy its keys: {import}")
+}
+
+/// Fails with [`Exit::Input`] if a file that begins with `start` has no lines of text. `format` is
+/// the format for its name, if any.
+fn refuse_foreign(
+    place: &Place,
+    start: &[u8],
+    format: Option<&Format>,
+    context: &Context,
+) -> Result<()> {
+    let (Place::File(path), Some(kind)) = (place, Foreign::of(start)) else { return Ok(()) };
+    let import = context.command_line().words("import");
+    let (what, advice) = match kind {
+        // Their parsers read JSON, or report the line.
+        Foreign::Json if matches!(format, Some(Format::Jsonl | Format::Tsv)) => return Ok(()),
+        Foreign::Json => {
+            let import = import.argument(path).words("--format jsonl");
+            ("has JSON objects", format!("{import} stores their keys and values"))
+        }
+        Foreign::AppendOnly => ("is an append-only file of Redis", advice_to_copy(context)),
+        Foreign::Compressed => ("is compressed", "unpack it first".to_owned()),
+    };
+    let text = format!("{} {what}, not lines of text", path.display());
+    let advice = format!("{advice}; --format lines stores each line as a value");
+    Err(Failure::new(Exit::Input, text).hinted(Exit::Input, advice))
+}
+
+/// Why reading stopped.
+enum Stop {
+    /// A line is invalid.
+    BadLine(String),
+    /// A batch was not stored, the file cannot be read, or the count cannot be printed.
+    Failed(Failure),
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Stop {
+        Stop::Failed(failure)
+    }
+}
+
+/// Reads all lines and submits them in batches. The last batch may not be submitted.
+fn lines(
+    filler: &mut Filler<'_>,
+    databases: &mut Databases,
+    definitions: &mut Definitions,
+    unreadable: &mut UnreadableKeys,
+    (mut source, format, name): (Source, Format, String),
+) -> std::result::Result<(), Stop> {
+    let mut progress = Progress::new("importing", Unit::Bytes);
+    let mut line = Vec::new();
+    let (mut number, mut bytes) = (0, 0);
+    while source.read_line(&mut line, MAX_LINE_LENGTH)? {
+        number += 1;
+        bytes += line.len() as u64;
+        let item = match read(&line, format, number) {
+            Ok(item) => item,
+            // A line that exceeds the maximum length cannot be skipped, because its unread part
+            // would be parsed as the next line.
+            Err(detail) if unreadable.may_skip() && line.len() < MAX_LINE_LENGTH => {
+                unreadable.skip(&format!("{name}:{number}: {detail}"))?;
+                None
+            }
+            Err(detail) => return Err(Stop::BadLine(format!("{name}:{number}: {detail}"))),
+        };
+        match item {
+            Some(Item::Record(database, operation)) if databases.select(database, filler)? => {
+                filler.add(operation)?;
+            }
+            Some(Item::Catalog(entry)) => _ = definitions.add(&entry, filler)?,
+            Some(Item::Record(..)) | None => {}
+        }
+        if filler.is_full() {
+            filler.submit()?;
+            progress.update(bytes, source.length);
+        }
+    }
+    Ok(())
+}
+
+/// The content of a line. `None` for a blank line.
+fn read(line: &[u8], format: Format, number: u64) -> std::result::Result<Option<Item>, String> {
+    let line = match line.strip_suffix(b"\n") {
+        Some(line) => line,
+        None if line.len() == MAX_LINE_LENGTH => return Err("line too long".to_owned()),
+        None => line,
+    };
+    let line = if number == 1 { format.without_mark(line) } else { line };
+    let item = format.parse(line, number)?;
+    if let Some(Item::Record(_, operation)) = &item
+        && let Some(unfit) = Unfit::of(operation)
+    {
+        return Err(unfit.detail());
+    }
+    Ok(item)
+}
+
+/// Waits until all submitted records are stored, including those before an invalid line.
+fn finish(filler: &mut Filler<'_>, read: std::result::Result<(), Stop>) -> Result<()> {
+    let read = match read {
+        Ok(()) => filler.submit().map_err(Stop::Failed),
+        Err(Stop::BadLine(message)) => match filler.submit() {
+            Ok(()) => Err(Stop::BadLine(message)),
+            Err(failure) => Err(Stop::Failed(failure)),
+        },
+        failed => failed,
+    };
+    let committed = filler.await_commits();
+    let stored = counted(filler.stored, "record");
+    let after = |failure: Failure| match (filler.stored, filler.beyond.unwrap_or(0)) {
+        (0, 0) => failure.prefixed("after 0 records"),
+        (_, 0) => failure.after_part(&stored),
+        (_, beyond) => {
+            failure.after_part(&format!("{stored} (and {})", counted(beyond, "later one")))
+        }
+    };
+    match read {
+        Err(Stop::Failed(failure)) => Err(after(failure)),
+        read => {
+            committed.map_err(after)?;
+            let Err(Stop::BadLine(message)) = read else { return Ok(()) };
+            let message = format!("{message}; stored before this line: {stored}");
+            Err(Failure::new(Exit::Input, message).hinted(Exit::Input, unreadable::ADVICE))
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! `import dump.rdb`: loads the keys of an RDB file of Redis or Valkey with their expiry.
+//!
+//! Only one value at a time is in memory. Each database is copied into the one with the same number,
+//! unless the user chooses one.
+
+use std::io::BufRead;
+use std::path::Path;
+
+use aryavarth::UnixMillis;
+use aryavarth::limits::MAX_VALUE_LENGTH;
+use aryavarth_query::Definition;
+use aryavarth_types::catalog::{self, IndexEntry};
+use aryavarth_types::glob::Pattern;
+use aryavarth_types::rdb::{Entry, Item, RdbError, RdbReader, Value, entry_of_library};
+use aryavarth_types::types;
+use aryavarth_types::validity::Defect;
+use serde_json::json;
+
+use crate::arguments::Import;
+use crate::commands::definitions::{Definitions, title};
+use crate::commands::fill::{Acknowledge, Filler, OnRefusal};
+use crate::commands::skipped::Skipped;
+use crate::commands::unreadable::UnreadableKeys;
+use crate::commands::{Context, Location, import};
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+use crate::files::{Place, Source, note_rdb_file};
+use crate::formats::Operation;
+use crate::output::{Output, Style, counted};
+use crate::progress::{Progress, Unit};
+use crate::remote::now;
+use crate::spelling::named;
+
+/// Number of items between two updates of the progress bar.
+const PROGRESS_STEP: u64 = 1024;
+
+/// Runs the command on the file `name`. Fails with [`Exit::Input`] if the file is corrupt or
+/// truncated, in which case the keys before that offset are stored. Without `--skip-unreadable`, it
+/// also fails if a value is invalid or a key cannot be stored.
+pub fn run(
+    source: Source,
+    name: &str,
+    arguments: &Import,
+    context: &Context,
+    output: &mut Output,
+) -> Result<()> {
+    let (style, length) = (output.style(), source.length);
+    let fail = |error| failure(name, error, context);
+    let mut rdb = RdbReader::open(source.into_reader(), MAX_VALUE_LENGTH).map_err(fail)?;
+    // Before the store is opened, so that an invalid file creates no store.
+    let first = rdb.read().map_err(fail)?;
+    let acknowledge = Acknowledge::of(arguments);
+    let mut filler = Filler::new(context.fill()?, arguments.batch, acknowledge, output);
+    filler.on_refusal = OnRefusal::Skip;
+    let pattern = arguments.pattern.as_ref().map(|text| Pattern::new(text.as_encoded_bytes()));
+    let mut loader = Loader {
+        filler: &mut filler,
+        skipped: Skipped::default(),
+        unreadable: UnreadableKeys::new(arguments.skip_unreadable, style),
+        pattern,
+        databases: Databases::new(arguments, context),
+        definitions: Definitions::new(arguments, arguments.db, context, style),
+    };
+    let read = loader.load(first, rdb, length, &fail);
+    let Loader { mut skipped, unreadable, .. } = loader;
+    let (stored, outcome) = skipped.finish(filler, read, style);
+    let part = counted(stored, "record");
+    outcome.map_err(|failure| match stored {
+        0 => failure.prefixed("after 0 records"),
+        _ => failure.after_part(&part),
+    })?;
+    if let Location::Directory(directory) = context.location()
+        && let Some(Place::File(file)) = &arguments.file
+    {
+        note_rdb_file(directory, file)?;
+    }
+    if style == Style::Json || acknowledge == Acknowledge::Nothing {
+        let mut json = json!({ "records": stored, "skipped": skipped });
+        let mut text = format!("imported {part}{}", skipped.suffix());
+        unreadable.add_to_result(&mut json, &mut text);
+        output.result(&json, &text)?;
+    }
+    skipped.judge(arguments, style)
+}
+
+fn failure(name: &str, error: RdbError, context: &Context) -> Failure {
+    match error {
+        RdbError::Io(error) => Failure::file("read", Path::new(name), &error),
+        RdbError::AppendOnly => Failure::new(Exit::Input, format!("{name}: {error}"))
+            .hinted(Exit::Input, import::advice_to_copy(context)),
+        error => Failure::new(Exit::Input, format!("{name}: {error}")),
+    }
+}
+
+/// Whether the user has named a database of the server other than the first.
+fn has_target(context: &Context) -> bool {
+    match context.location() {
+        Location::Server(endpoint) => endpoint.address.database.is_some_and(|number| number != 0),
+        // A named keyspace refuses to be changed.
+        Location::Directory(_) => false,
+    }
+}
+
+/// Maps the databases of a file to those of the target.
+pub struct Databases {
+    /// With `--db`: the only database that is loaded, into the target that the user has chosen.
+    only: Option<u64>,
+    has_target: bool,
+    /// The database of the target.
+    current: u64,
+}
+
+impl Databases {
+    pub fn new(arguments: &Import, context: &Context) -> Databases {
+        Databases { only: arguments.db, has_target: has_target(context), current: 0 }
+    }
+
+    /// Begins a database of the file. Returns whether its keys are wanted.
+    pub fn select(&mut self, number: u64, filler: &mut Filler<'_>) -> Result<bool> {
+        if let Some(only) = self.only {
+            return Ok(number == only);
+        }
+        if number == self.current {
+            return Ok(true);
+        }
+        if self.has_target {
+            let text = "several databases cannot be copied into one: choose one with --db";
+            return Err(Failure::new(Exit::Usage, text));
+        }
+        filler.select(number)?;
+        self.current = number;
+        Ok(true)
+    }
+}
+
+struct Loader<'f, 'o> {
+    filler: &'f mut Filler<'o>,
+    skipped: Skipped,
+    unreadable: UnreadableKeys,
+    pattern: Option<Pattern>,
+    databases: Databases,
+    definitions: Definitions,
+}
+
+impl Loader<'_, '_> {
+    /// Loads the item `next`, and all that follow it.
+    fn load(
+        &mut self,
+        mut next: Option<Item>,
+        mut rdb: RdbReader<impl BufRead>,
+        length: Option<u64>,
+        fail: &dyn Fn(RdbError) -> Failure,
+    ) -> Result<()> {
+        let mut progress = Progress::new("importing", Unit::Bytes);
+        let (mut seen, mut is_wanted) = (0_u64, true);
+        while let Some(item) = next {
+            match item {
+                Item::Database(number) => is_wanted = self.databases.select(number, self.filler)?,
+                Item::Library(code) => {
+                    let entry = entry_of_library(code);
+                    self.skipped.store_entry(&entry, &mut self.definitions, self.filler)?;
+                }
+                Item::Index(index) => self.store_index(index)?,
+                Item::Entry(entry) if is_wanted && self.matches(&entry.key) => {
+                    self.store(*entry)?
+                }
+                Item::Entry(_) | Item::More(_) => {}
+                Item::Unsupported(data) => self.skipped.other_data.push(data.to_string()),
+            }
+            seen += 1;
+            if seen.is_multiple_of(PROGRESS_STEP) {
+                progress.update(rdb.offset(), length);
+            }
+            next = rdb.read().map_err(fail)?;
+        }
+        Ok(())
+    }
+
+    /// An index of Redis may have options that are missing here. The keys are copied without it.
+    fn store_index(&mut self, index: IndexEntry) -> Result<()> {
+        let (checked, index) = (Definition::of_entry(&index), &catalog::Entry::Index(index));
+        if let Err(error) = checked {
+            self.definitions.warn(index, &error.to_string().escape_debug().to_string());
+            self.skipped.other_data.push(title(index));
+            return Ok(());
+        }
+        self.skipped.store_entry(index, &mut self.definitions, self.filler)
+    }
+
+    fn matches(&self, key: &[u8]) -> bool {
+        self.pattern.as_ref().is_none_or(|pattern| pattern.matches(key))
+    }
+
+    fn store(&mut self, Entry { key, value, expires_at }: Entry) -> Result<()> {
+        let (skipped, expires_at) = (&mut self.skipped, expires_at.map(UnixMillis));
+        if expires_at.is_some_and(|at| at <= now()) {
+            skipped.expired += 1;
+            return Ok(());
+        }
+        let packed = match value {
+            Value::Object(object) => types::pack(object),
+            Value::Malformed | Value::Substring { .. } => Err(Defect::Malformed),
+            // Old releases of Redis have saved empty collections, which Redis skips as well.
+            Value::Invalid(Defect::Empty) => return Ok(()),
+            Value::Invalid(defect) => Err(defect),
+            Value::TooLong => {
+                skipped.note_long_value(&key);
+                return Ok(());
+            }
+            Value::Unsupported(name) => {
+                *skipped.types.entry(name).or_default() += 1;
+                return Ok(());
+            }
+        };
+        let Ok((tag, value)) = packed else {
+            return self
+                .unreadable
+                .skip(&format!("{} has a corrupt or invalid value", named(&key)));
+        };
+        skipped.store(Operation::Set { key, value, tag, expires_at }, self.filler)
+    }
+}

@@ -1,0 +1,173 @@
+//! Finds what the new server cannot take over, before anything is changed.
+
+use aryavarth_resp::{Value, cmd};
+use aryavarth_topology::Mode;
+use aryavarth_types::types::ValueType;
+use indicatif::HumanBytes;
+
+use super::indexes;
+use super::losses::{self, EXAMPLES};
+use super::servers::{Master, Source, Target, setting};
+use crate::arguments::Migrate;
+use crate::exit::Exit;
+use crate::failure::{Failure, Result, warn};
+use crate::output::{Style, counted};
+use crate::progress::{Progress, Unit};
+use crate::remote::{Effect, Link, Pages, Selection, search_indexes, unexpected};
+
+/// Number of bytes of a key that an error shows.
+const SHOWN: usize = 60;
+/// The reply to `TYPE` for a missing key.
+const NO_TYPE: &str = "none";
+
+/// Returns the number of keys that can be taken over.
+pub(super) fn run(
+    source: &mut Source,
+    target: &mut Target,
+    arguments: &Migrate,
+    style: Style,
+) -> Result<u64> {
+    check_target(source, target, arguments)?;
+    warn_of_size(source, target, style);
+    if target.mode == Some(Mode::Sharded) && !source.is_cluster() {
+        let text = "the new server has shards: it cannot follow commands with keys in several, such as RENAME";
+        warn(style, Exit::Refused, text);
+    }
+    let databases = setting(&mut target.link, "databases")?.unwrap_or(u64::MAX);
+    let used = || source.masters.iter().flat_map(|master| master.info.databases());
+    if let Some((number, _)) = used().find(|(number, _)| *number >= databases) {
+        let text =
+            format!("the old server uses database {number}, and the new one has {databases}");
+        return Err(Failure::new(Exit::Input, text).hinted(Exit::Input, "raise `databases`"));
+    }
+    let total = used().map(|(_, keys)| keys).sum();
+    let mut search = KeySearch {
+        longest_key: setting(&mut target.link, "max-key-length")?.unwrap_or(u64::MAX),
+        progress: Progress::new("checking", Unit::Entries),
+        seen: 0,
+        total,
+        refused: 0,
+        examples: Vec::new(),
+    };
+    for Master { link, info } in &mut source.masters {
+        for (database, _) in info.databases() {
+            link.select(database)?;
+            search.check_database(link, database)?;
+        }
+    }
+    let (refused, examples) = (search.refused, search.examples.join("; "));
+    drop(search);
+    losses::warn_of_settings(source, target, style)?;
+    let keys = (refused > 0).then(|| format!("{} ({examples})", counted(refused, "key")));
+    let lost = [keys, indexes::refused(source, target)?, losses::users(source, target, style)?];
+    let lost = lost.into_iter().flatten().collect::<Vec<_>>().join(", ");
+    if !lost.is_empty() {
+        let text = format!("cannot be taken over: {lost}");
+        if !arguments.allow_loss {
+            let advice = "create such users on the new server, and remove such keys and indexes; or \
+                          accept the loss with --allow-loss";
+            return Err(Failure::new(Exit::Input, text).hinted(Exit::Input, advice));
+        }
+        warn(style, Exit::Input, &text);
+    }
+    Ok(total.saturating_sub(refused))
+}
+
+/// Fails if data of the target would be lost.
+fn check_target(source: &Source, target: &mut Target, arguments: &Migrate) -> Result<()> {
+    let nodes = target.at_each_node(|link| link.info("default"))?;
+    let name = target.link.name().to_owned();
+    if nodes.iter().any(|node| node.get("run_id") == source.masters[0].info.get("run_id")) {
+        let failure = Failure::new(Exit::Usage, format!("{name} cannot follow itself"));
+        return Err(failure.hinted(Exit::Usage, "name the server that takes over with --to"));
+    }
+    let keys = nodes.iter().map(|node| node.databases().map(|(_, keys)| keys).sum::<u64>());
+    let keys =
+        if target.mode == Some(Mode::Sharded) { keys.sum() } else { keys.max().unwrap_or(0) };
+    let (count, what) = match keys {
+        0 => (search_indexes(&mut target.link)?.len() as u64, "search index"),
+        _ => (keys, "key"),
+    };
+    if count > 0 && !arguments.replace && !target.follows(source) {
+        let failure = Failure::new(Exit::NotEmpty, format!("{name} has {}", counted(count, what)));
+        return Err(failure.hinted(Exit::NotEmpty, "--replace erases all its data"));
+    }
+    Ok(())
+}
+
+/// Only warns, because most data is smaller here than in the memory of Redis.
+fn warn_of_size(source: &Source, target: &Target, style: Style) {
+    let size: u64 =
+        source.masters.iter().filter_map(|it| it.info.number("used_memory_dataset")).sum();
+    if target.mode == Some(Mode::Sharded) {
+        // One node does not show the room of all.
+        return;
+    }
+    for (field, what) in [("aryavarth_disk_free_bytes", "free disk"), ("maxmemory", "maxmemory")] {
+        if let Some(room) = target.info.number(field).filter(|room| (1..size).contains(room)) {
+            let (size, room) = (HumanBytes(size), HumanBytes(room));
+            let text =
+                format!("the old server has {size} of data, and the new one {room} of {what}");
+            warn(style, Exit::DiskFull, &text);
+        }
+    }
+}
+
+/// Looks at the name and the type of each key.
+struct KeySearch {
+    /// In bytes.
+    longest_key: u64,
+    progress: Progress,
+    seen: u64,
+    total: u64,
+    refused: u64,
+    examples: Vec<String>,
+}
+
+impl KeySearch {
+    fn check_database(&mut self, link: &mut Link, database: u64) -> Result<()> {
+        let modules = link.try_ask(&cmd("MODULE").arg("LIST"), Effect::Reads)?;
+        // Redis 8.8 has arrays without a module.
+        let arrays = link.try_ask(&cmd("ACL").arg("CAT").arg("array"), Effect::Reads)?;
+        let may_have_other_types = !matches!(modules, Value::Array(list) if list.is_empty())
+            || !matches!(arrays, Value::Error(error) if error.to_string().contains("nknown"));
+        let mut pages = Pages::of(Selection::default());
+        while let Some(keys) = pages.next(link)? {
+            let mut types = if may_have_other_types { types(link, &keys)? } else { Vec::new() };
+            types.resize(keys.len(), NO_TYPE.to_owned());
+            for (key, type_name) in keys.iter().zip(types) {
+                if type_name != NO_TYPE && ValueType::named(type_name.as_bytes()).is_none() {
+                    self.refuse(
+                        database,
+                        key,
+                        &format!("has the type {type_name}, which the new server lacks"),
+                    );
+                } else if key.len() as u64 > self.longest_key {
+                    self.refuse(database, key, "is longer than max-key-length");
+                }
+            }
+            self.seen += keys.len() as u64;
+            self.progress.update(self.seen, Some(self.total));
+        }
+        Ok(())
+    }
+
+    fn refuse(&mut self, database: u64, key: &[u8], why: &str) {
+        self.refused += 1;
+        if self.examples.len() < EXAMPLES {
+            let key = key[..key.len().min(SHOWN)].escape_ascii();
+            self.examples.push(format!("\"{key}\" in database {database} {why}"));
+        }
+    }
+}
+
+fn types(link: &mut Link, keys: &[Vec<u8>]) -> Result<Vec<String>> {
+    let mut requests = Vec::new();
+    keys.iter().for_each(|key| cmd("TYPE").arg(key).pack_into(&mut requests));
+    link.send(&requests).map_err(|broken| link.lost(&broken, Effect::Reads))?;
+    let type_name = |_| match link.answer(Effect::Reads)? {
+        Value::Simple(name) => Ok(name),
+        other => Err(unexpected("TYPE", &other, link.name())),
+    };
+    keys.iter().map(type_name).collect()
+}

@@ -1,0 +1,327 @@
+//! The commands, one file for each. They work with a directory or a server.
+//!
+//! Commands that access a few keys open the store without background threads. Commands that move
+//! much data open it with background maintenance.
+
+mod advice;
+mod backup;
+mod changes;
+mod cli;
+mod cluster;
+mod compact;
+mod completions;
+mod copy;
+mod count;
+mod definitions;
+mod export;
+mod fill;
+mod get;
+mod import;
+mod keyspaces;
+mod list;
+mod log;
+mod migrate;
+mod rm;
+mod serve;
+mod set;
+mod skipped;
+mod stats;
+mod unreadable;
+mod verify;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use aryavarth::{Create, Durability, KvStore, Maintenance, Options, StoreAccess};
+use aryavarth_client::{Address, NodeAddress};
+use aryavarth_diagnostics::known_files::{HANDOVER, end_handover};
+
+use crate::arguments::{Arguments, Command, Server};
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+use crate::logical_backup;
+use crate::output::{Output, Style};
+use crate::remote::{
+    ClusterIngest, Endpoint, RemoteIngest, RemoteStore, across_failovers, warn_of_password,
+};
+use crate::store::{
+    Directory, Ingest, Store, interrupt_changes, is_of_cluster, refuse_half_replaced,
+};
+
+pub enum Location {
+    Directory(PathBuf),
+    Server(Box<Endpoint>),
+}
+
+/// What all commands share: the location of the store and the options to open it.
+pub struct Context {
+    location: Location,
+    durability: Durability,
+    lock_timeout: Duration,
+    /// The keyspace that the user named.
+    keyspace: Option<String>,
+    /// The name of the command.
+    command: &'static str,
+    server: Server,
+}
+
+impl Context {
+    pub fn location(&self) -> &Location {
+        &self.location
+    }
+
+    /// Options for connecting to servers that the command itself names, as in `import --from`.
+    pub fn server(&self) -> &Server {
+        &self.server
+    }
+
+    /// The directory of the store. Fails with [`Exit::Usage`] if the store is behind a server.
+    pub fn directory(&self) -> Result<&Path> {
+        match &self.location {
+            Location::Directory(directory) => Ok(directory),
+            Location::Server(endpoint) => Err(self.needs_files(endpoint)),
+        }
+    }
+
+    /// Options for a command that only reads.
+    pub fn reading(&self) -> Options {
+        Options::default()
+            .durability(self.durability)
+            .create(Create::Never)
+            .maintenance(Maintenance::OnClose)
+            .lock_timeout(self.lock_timeout)
+    }
+
+    /// Opens the store in a directory for a command that only reads. Opens it read-only if the user
+    /// lacks permission to write, or the file system is read-only.
+    pub fn read_directory(&self, directory: &Path) -> aryavarth::Result<KvStore> {
+        match KvStore::open_with(directory, self.reading()) {
+            Err(error) if error.is_access_refused() => {
+                KvStore::open_with(directory, self.reading().access(StoreAccess::ReadOnly))
+            }
+            opened => opened,
+        }
+    }
+
+    /// Opens the store for a command that only reads.
+    pub fn read(&self) -> Result<Store> {
+        match &self.location {
+            Location::Directory(directory) => {
+                let directory = self.select(self.read_directory(directory)?)?;
+                Ok(Store::Directory(Box::new(directory)))
+            }
+            Location::Server(_) => self.visit(Create::Never),
+        }
+    }
+
+    /// Opens the store for a short command that may write. `create` determines whether a missing
+    /// store is created.
+    pub fn visit(&self, create: Create) -> Result<Store> {
+        match &self.location {
+            Location::Directory(directory) => {
+                let directory = self.open(directory, create, Maintenance::OnClose)?;
+                Ok(Store::Directory(Box::new(directory)))
+            }
+            Location::Server(endpoint) => {
+                Ok(Store::Server(Box::new(RemoteStore::new(endpoint.connect()?))))
+            }
+        }
+    }
+
+    /// Opens the store in a directory for a command that may write.
+    fn open(
+        &self,
+        directory: &Path,
+        create: Create,
+        maintenance: Maintenance,
+    ) -> Result<Directory> {
+        // A new store does not have the keyspace.
+        let create = if self.keyspace.is_some() { Create::Never } else { create };
+        if create == Create::IfMissing {
+            logical_backup::refuse(directory)?;
+        }
+        let options = self.reading().create(create).maintenance(maintenance);
+        let store = KvStore::open_with(directory, options)?;
+        self.refuse_to_write_alone(&store)?;
+        if self.may_write() {
+            interrupt_changes(&store)?;
+            end_handover(directory)
+                .map_err(|error| Failure::file("remove", &directory.join(HANDOVER), &error))?;
+        }
+        self.select(store)
+    }
+
+    /// Uses the keyspace that the user named. Fails with [`Exit::NotFound`] if there is none.
+    pub fn select(&self, store: KvStore) -> Result<Directory> {
+        // One keyspace can be read, so that the data can be rescued if no server starts.
+        if self.keyspace.is_none() || self.may_write() {
+            refuse_half_replaced(&store)?;
+        }
+        Directory::new(store, self.keyspace.as_deref())
+    }
+
+    /// The name of the keyspace, if the user named one.
+    pub fn keyspace(&self) -> Option<&str> {
+        self.keyspace.as_deref()
+    }
+
+    /// Refuses writes to the directory of a cluster's node, as they would not be replicated.
+    fn refuse_to_write_alone(&self, store: &KvStore) -> Result<()> {
+        if !self.may_write() || !is_of_cluster(store) {
+            return Ok(());
+        }
+        let text = format!(
+            "{} belongs to a node of a cluster, and a write to it would not be replicated: start the node \
+             (`serve --cluster`) and write with --addr",
+            store.directory().display()
+        );
+        Err(Failure::new(Exit::Refused, text))
+    }
+
+    /// Opens the store for many writes. A store in a directory runs background maintenance
+    /// meanwhile.
+    pub fn fill(&self) -> Result<Ingest> {
+        match &self.location {
+            Location::Directory(directory) => {
+                let directory = self.open(directory, Create::IfMissing, Maintenance::Background)?;
+                Ok(Ingest::into_directory(directory))
+            }
+            Location::Server(endpoint) => fill_server(endpoint),
+        }
+    }
+
+    /// Whether the command uses database 0, alone or with the others.
+    pub fn has_first_database(&self) -> bool {
+        match &self.location {
+            Location::Server(endpoint) => endpoint.address.database.unwrap_or(0) == 0,
+            Location::Directory(_) => self
+                .keyspace()
+                .is_none_or(|name| aryavarth_topology::Database::FIRST.keyspace_name() == name),
+        }
+    }
+}
+
+/// Opens a server, or all nodes of its cluster, for many writes.
+fn fill_server(endpoint: &Endpoint) -> Result<Ingest> {
+    let mut link = endpoint.connect()?;
+    Ok(match across_failovers(&mut link, |link, _| ClusterIngest::of(link))? {
+        Some(cluster) => Ingest::Cluster(Box::new(cluster)),
+        None => Ingest::Server(Box::new(RemoteIngest::begin(link)?)),
+    })
+}
+
+pub fn run(arguments: Arguments, output: &mut Output) -> Result<()> {
+    crate::files::refuse_url(&arguments.dir)?;
+    let context = Context {
+        location: location(&arguments.server, arguments.dir, &arguments.command, output.style())?,
+        durability: arguments.durability,
+        lock_timeout: arguments.lock_timeout,
+        keyspace: arguments.keyspace,
+        command: arguments.command.name(),
+        server: arguments.server,
+    };
+    if let Location::Server(endpoint) = &context.location {
+        refuse_database(&endpoint.address, &arguments.command)?;
+    }
+    if arguments.is_dir_default && arguments.command.may_have_server() {
+        context.warn_of_local_server(output.style());
+    }
+    dispatch(arguments.command, &context, output).map_err(|failure| context.advise(failure))
+}
+
+/// Fails with [`Exit::Usage`] if an address chooses a database for a command that concerns all.
+fn refuse_database(address: &Address, command: &Command) -> Result<()> {
+    let replaces = match command {
+        Command::Backup(_) => false,
+        Command::Restore(restore) => restore.replace,
+        Command::Migrate(migrate) => migrate.replace,
+        _ => return Ok(()),
+    };
+    // The URLs of most applications end with /0.
+    let Some(number) = address.database.filter(|number| *number > 0 || replaces) else {
+        return Ok(());
+    };
+    let name = command.name();
+    let text = format!("`{name}` applies to all databases: remove /{number} from the address");
+    Err(Failure::new(Exit::Usage, text))
+}
+
+fn location(
+    server: &Server,
+    directory: PathBuf,
+    command: &Command,
+    style: Style,
+) -> Result<Location> {
+    let addresses = match (command, server.addr.as_deref().filter(|text| !text.is_empty())) {
+        (command, _) if !command.may_have_server() => Vec::new(),
+        (Command::Cli(_) | Command::Migrate(_) | Command::Changes(_), None) => {
+            vec![Address::local()]
+        }
+        (_, text) => text.map_or(Ok(Vec::new()), |text| addresses(text, style))?,
+    };
+    let mut addresses = addresses.into_iter();
+    let Some(first) = addresses.next() else { return Ok(Location::Directory(directory)) };
+    let others = addresses.map(|Address { host, port, .. }| NodeAddress { host, port }).collect();
+    let endpoint = match command {
+        Command::Cli(_) => {
+            let password = crate::redis_cli::PASSWORD_VARIABLES
+                .iter()
+                .find_map(|name| std::env::var(name).ok());
+            Endpoint::of_cli(server, first, password, style)?
+        }
+        _ => Endpoint::of(server, first, style)?,
+    };
+    Ok(Location::Server(Box::new(Endpoint { others, ..endpoint })))
+}
+
+/// Parses `--addr`: a server, its socket, or several nodes of a cluster.
+fn addresses(text: &str, style: Style) -> Result<Vec<Address>> {
+    if text.starts_with('/') {
+        return Ok(vec![Address { host: text.to_owned(), ..Address::local() }]);
+    }
+    // The password in a URL may contain a comma.
+    if text.contains("://") {
+        return Ok(vec![address("--addr", text, style)?]);
+    }
+    text.split(',').map(|text| address("--addr", text.trim(), style)).collect()
+}
+
+/// Parses the address given as `option`. Fails with [`Exit::Usage`].
+pub fn address(option: &str, text: &str, style: Style) -> Result<Address> {
+    let address = Address::parse(text)
+        .map_err(|detail| Failure::new(Exit::Usage, format!("{option}: {detail}")))?;
+    let is_typed = aryavarth_diagnostics::arguments::given().iter().any(|typed| {
+        let typed = typed.as_encoded_bytes();
+        typed.ends_with(text.as_bytes())
+    });
+    if address.password.is_some() && is_typed {
+        warn_of_password(option, style);
+    }
+    Ok(address)
+}
+
+fn dispatch(command: Command, context: &Context, output: &mut Output) -> Result<()> {
+    match command {
+        Command::Set(arguments) => set::run(arguments, context),
+        Command::Get(arguments) => get::run(&arguments, context, output),
+        Command::Rm(arguments) => rm::run(&arguments, context),
+        Command::List(arguments) => list::run(&arguments, context, output),
+        Command::Count(arguments) => count::run(&arguments, context, output),
+        Command::Keyspaces(arguments) => keyspaces::run(arguments, context, output),
+        Command::Stats => stats::run(context, output),
+        Command::Verify => verify::run(context, output),
+        Command::Compact(arguments) => compact::run(&arguments, context, output),
+        Command::Backup(arguments) => backup::run(&arguments, context, output),
+        Command::Restore(arguments) => backup::restore(&arguments, context, output),
+        Command::Backups(arguments) => backup::list(&arguments, output),
+        Command::Import(arguments) => import::run(arguments, context, output),
+        Command::Export(arguments) => export::run(&arguments, context, output),
+        Command::Migrate(arguments) => migrate::run(&arguments, context, output),
+        Command::Changes(arguments) => changes::run(&arguments, context, output),
+        Command::Cli(arguments) => cli::run(&arguments, context, output),
+        Command::Log(arguments) => log::run(&arguments, context, output),
+        Command::Serve(arguments) => serve::run(&arguments, output.style()),
+        Command::Cluster(arguments) => cluster::run(&arguments, context, output),
+        Command::Completions(arguments) => completions::run(&arguments, output),
+    }
+}

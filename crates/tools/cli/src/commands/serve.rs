@@ -1,0 +1,58 @@
+//! `serve`: replaces this process with the program `aryavarth-server`.
+//!
+//! The process id stays the same, so signals and the service manager reach the server.
+
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Command;
+
+use aryavarth_settings::ServerArguments;
+
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+use crate::output::Style;
+
+const PROGRAM: &str = "aryavarth-server";
+
+/// Runs the command. It returns only if the server cannot be started.
+pub fn run(arguments: &ServerArguments, style: Style) -> Result<()> {
+    // The server derives the name for its messages from this.
+    let mut name = std::env::args_os().next().unwrap_or_else(|| "aryavarth".into());
+    name.push("-server");
+    let mut server = Command::new(program());
+    server.arg0(name).args(arguments.to_args());
+    if style == Style::Json {
+        server.arg("--json");
+    }
+    Err(cannot_start(&server.exec()))
+}
+
+/// The path of the server's program: in the directory of this program, or in `PATH`.
+pub fn program() -> PathBuf {
+    beside_this_one().unwrap_or_else(|| PathBuf::from(PROGRAM))
+}
+
+fn beside_this_one() -> Option<PathBuf> {
+    let own = std::env::current_exe().ok()?;
+    let directory = own.parent()?;
+    // Cargo puts tests in a subdirectory of the programs' directory.
+    let above = directory.parent().filter(|_| directory.ends_with("deps"));
+    let directories = [Some(directory), above].into_iter().flatten();
+    directories.map(|directory| directory.join(PROGRAM)).find(|program| program.is_file())
+}
+
+/// The error if the server's program cannot be started. If it is missing, the hint says how to
+/// install it.
+pub fn cannot_start(error: &io::Error) -> Failure {
+    if error.kind() != io::ErrorKind::NotFound {
+        return Failure::new(Exit::Io, format!("cannot start {PROGRAM}: {error}"));
+    }
+    let version = env!("CARGO_PKG_VERSION");
+    let message = format!(
+        "the server is not installed: {PROGRAM} {version} is neither in the directory of this program nor in PATH"
+    );
+    let advice = "in a checkout of Aryavarth, `cargo build --release -p aryavarth-server` builds it and `cargo install \
+                  --path crates/server/server` installs it";
+    Failure::new(Exit::Io, message).hinted(Exit::Io, advice)
+}

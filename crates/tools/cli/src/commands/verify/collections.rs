@@ -1,0 +1,69 @@
+//! Finds the large collections of a server whose records contradict each other.
+
+use std::path::Path;
+
+use aryavarth::{Keyspace, KvStore, StoreAccess};
+use aryavarth_topology::ELEMENTS;
+use aryavarth_types::elements::{Contradiction, contradiction};
+use aryavarth_types::types::{ValueType, is_root};
+use serde_json::{Value, json};
+
+use crate::commands::Context;
+use crate::failure::Result;
+use crate::spelling::named;
+
+pub(super) const ADVICE: &str =
+    "write these keys again, or delete them; a backup that was made later has the same fault";
+
+/// A key whose collection contradicts itself.
+pub(super) struct Inconsistent {
+    keyspace: String,
+    key: Vec<u8>,
+    value_type: &'static str,
+    contradiction: Contradiction,
+}
+
+impl Inconsistent {
+    pub fn line(&self) -> String {
+        let Inconsistent { keyspace, key, value_type, contradiction } = self;
+        format!("{value_type} {} in keyspace {keyspace}: {contradiction}", named(key))
+    }
+
+    pub fn json(&self) -> Value {
+        let key = String::from_utf8_lossy(&self.key);
+        json!({ "keyspace": self.keyspace, "key": key, "detail": self.contradiction })
+    }
+}
+
+/// Checks all large collections of a store whose files are intact. Changes no file.
+pub(super) fn check(context: &Context, directory: &Path) -> Result<Vec<Inconsistent>> {
+    let store = match KvStore::open_with(directory, context.reading().access(StoreAccess::ReadOnly))
+    {
+        // KVS1 has no collections.
+        Err(aryavarth::Error::NotConverted { .. }) => return Ok(Vec::new()),
+        opened => opened?,
+    };
+    let open = |it: &aryavarth::KeyspaceInfo| store.keyspace(&it.name, it.kind);
+    let keyspaces = store.keyspaces().iter().map(open).collect::<aryavarth::Result<Vec<_>>>()?;
+    let (elements, others): (Vec<Keyspace>, _) = keyspaces.into_iter().partition(|it| {
+        it.number() == ELEMENTS.number && it.name().is_some_and(|name| name == ELEMENTS.name)
+    });
+    // In a store that no server has used, tags mean what the application wants.
+    let Some(elements) = elements.first() else { return Ok(Vec::new()) };
+    let mut found = Vec::new();
+    for keyspace in others {
+        for record in keyspace.iter() {
+            let record = record?;
+            if is_root(record.tag)
+                && let Some(value_type) = ValueType::of(record.tag, &record.value)
+                && let Some(contradiction) =
+                    contradiction(elements, keyspace.number(), &record, store.reader().now())?
+            {
+                let (keyspace, value_type) =
+                    (keyspace.name().unwrap_or_default(), value_type.name());
+                found.push(Inconsistent { keyspace, key: record.key, value_type, contradiction });
+            }
+        }
+    }
+    Ok(found)
+}

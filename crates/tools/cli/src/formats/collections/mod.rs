@@ -1,0 +1,116 @@
+//! Values of all types as JSON.
+//!
+//! ```text
+//!  list, set    ["a","b"]
+//!  zset         [["ann",1],["bob",2.5],["eve","inf"]]
+//!  hash         {"city":"pune","name":"john"}
+//!               [["name","john"],["token","81fe",1800000000000]]     if fields expire: when they do
+//!  stream       {"entries":[["1-1",["temperature","21"]]],"last_id":"1-1",…}      see `stream.rs`
+//!  module type  {"state":"…","body":{"base64":"AAEA"}}               the body only if it has one
+//!  any string   {"base64":"/w=="} if it is not UTF-8
+//! ```
+//!
+//! A hash with a name that is not UTF-8 is an array, too. Reading the JSON returns the same value, except
+//! for the order of fields and of members of sets, which has no meaning.
+
+mod module;
+mod parts;
+mod stream;
+
+use aryavarth_types::rdb::{Field, Object};
+use aryavarth_types::types::ValueType;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+
+use self::parts::{Score, Text};
+use self::stream::JsonStream;
+
+/// The members of objects are sorted, so that equal values have the same text.
+pub fn to_json(object: Object) -> Value {
+    let mut json = unsorted(object);
+    json.sort_all_objects();
+    json
+}
+
+fn unsorted(object: Object) -> Value {
+    let written = match object {
+        Object::String(bytes) => return Text(bytes).into(),
+        Object::Hash(fields) => return hash(fields),
+        Object::Module(value) => return module::to_json(&value),
+        Object::List(items) | Object::Set(items) => {
+            serde_json::to_value(items.into_iter().map(Text).collect::<Vec<_>>())
+        }
+        Object::SortedSet(members) => {
+            let pairs = members.into_iter().map(|(member, score)| (Text(member), Score(score)));
+            serde_json::to_value(pairs.collect::<Vec<_>>())
+        }
+        Object::Stream(stream) => serde_json::to_value(JsonStream::from(stream)),
+    };
+    written.expect("all keys are strings")
+}
+
+/// Reads a value of this type without validating it. The error describes what is wrong with the JSON.
+pub fn from_json(value_type: ValueType, json: Value) -> Result<Object, String> {
+    Ok(match value_type {
+        ValueType::String => Object::String(read::<Text>(json)?.0),
+        ValueType::List => Object::List(texts(json)?),
+        ValueType::Set => Object::Set(texts(json)?),
+        ValueType::SortedSet => {
+            let members = read::<Vec<(Text, Score)>>(json)?.into_iter();
+            Object::SortedSet(members.map(|(member, score)| (member.0, score.0)).collect())
+        }
+        ValueType::Hash => Object::Hash(fields(json)?),
+        ValueType::Stream => Object::Stream(read::<JsonStream>(json)?.into_stream()),
+        ValueType::Module(module_type) => Object::Module(module::from_json(module_type, json)?),
+    })
+}
+
+fn read<T: DeserializeOwned>(json: Value) -> Result<T, String> {
+    serde_json::from_value(json).map_err(|error| error.to_string())
+}
+
+fn texts(json: Value) -> Result<Vec<Vec<u8>>, String> {
+    Ok(read::<Vec<Text>>(json)?.into_iter().map(|text| text.0).collect())
+}
+
+fn hash(fields: Vec<Field>) -> Value {
+    let is_plain =
+        |field: &Field| field.expires_at.is_none() && str::from_utf8(&field.name).is_ok();
+    if !fields.iter().all(is_plain) {
+        return fields.into_iter().map(field).collect();
+    }
+    let fields = fields.into_iter().map(|Field { name, value, .. }| {
+        (String::from_utf8_lossy(&name).into_owned(), Value::from(Text(value)))
+    });
+    Value::Object(fields.collect::<Map<_, _>>())
+}
+
+/// A field as an array, with its deadline if it has one.
+fn field(Field { name, value, expires_at }: Field) -> Value {
+    let pair = [Text(name), Text(value)].map(Value::from);
+    Value::Array(pair.into_iter().chain(expires_at.map(Value::from)).collect())
+}
+
+fn fields(json: Value) -> Result<Vec<Field>, String> {
+    match json {
+        Value::Object(fields) => fields.into_iter().map(named_field).collect(),
+        json => read::<Vec<Vec<Value>>>(json)?.into_iter().map(listed_field).collect(),
+    }
+}
+
+/// A field of an object.
+fn named_field((name, value): (String, Value)) -> Result<Field, String> {
+    let Text(value) = Text::try_from(value)?;
+    Ok(Field { name: name.into_bytes(), value, expires_at: None })
+}
+
+/// A field that is an array.
+fn listed_field(mut parts: Vec<Value>) -> Result<Field, String> {
+    let expires_at = if parts.len() == 3 { parts.pop() } else { None };
+    let expires_at = expires_at.map(read::<u64>).transpose()?;
+    let (Text(name), Text(value)) = read(Value::Array(parts))?;
+    Ok(Field { name, value, expires_at })
+}
+
+#[cfg(test)]
+mod tests;

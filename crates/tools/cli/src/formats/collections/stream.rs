@@ -1,0 +1,185 @@
+//! A stream as JSON.
+//!
+//! ```text
+//! {"entries":[["1-1",["temperature","21"]],["1-2",["temperature","22"]]],    as `XRANGE` replies
+//!  "last_id":"1-2","max_deleted_id":"0-0","entries_added":2,
+//!  "groups":[{"name":"g","last_id":"1-1","entries_read":1,
+//!             "consumers":[{"name":"ann","seen_at":1800000000000,"active_at":1800000000000,
+//!                           "pending":[["1-1",1800000000000,1]]}]}]}
+//! ```
+//!
+//! A pending entry has its id, the time of the last delivery, and the number of deliveries.
+//! `entries_read` and `active_at` are null if unknown. Entries that `XNACK` has released have a consumer
+//! with an empty name. Only a stream with idempotent producers has this member:
+//!
+//! ```text
+//! "producers":{"duration":100,"max_size":100,"added":1,"duplicates":0,"messages":[["p","m","1-2"]]}
+//! ```
+
+use aryavarth_types::rdb::{Consumer, EntryId, Group, Pending, Stream, StreamEntry};
+use aryavarth_types::stream::{Message, Producers, Retention, StreamId};
+use serde::{Deserialize, Serialize};
+
+use super::parts::{Id, Text};
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct JsonStream {
+    entries: Vec<(Id, Pairs)>,
+    last_id: Id,
+    max_deleted_id: Id,
+    entries_added: u64,
+    groups: Vec<JsonGroup>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    producers: Option<JsonProducers>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct JsonProducers {
+    duration: u64,
+    max_size: u64,
+    added: u64,
+    duplicates: u64,
+    /// The producer, the name of the message, and the id of its entry.
+    messages: Vec<(Text, Text, Id)>,
+}
+
+impl From<Producers> for JsonProducers {
+    fn from(Producers { retention, added, duplicates, ids, .. }: Producers) -> JsonProducers {
+        let messages = ids.into_iter().map(|(Message { producer, name }, id)| {
+            (Text(producer), Text(name), Id(EntryId::new(id.millis, id.sequence)))
+        });
+        let Retention { seconds: duration, max_size } = retention;
+        JsonProducers { duration, max_size, added, duplicates, messages: messages.collect() }
+    }
+}
+
+impl From<JsonProducers> for Producers {
+    fn from(json: JsonProducers) -> Producers {
+        let JsonProducers { duration: seconds, max_size, added, duplicates, messages } = json;
+        let ids = messages.into_iter().map(|(Text(producer), Text(name), Id(id))| {
+            (Message { producer, name }, StreamId::new(id.millis, id.number))
+        });
+        let retention = Retention { seconds, max_size };
+        Producers { retention, added, duplicates, ids: ids.collect(), ..Producers::default() }
+    }
+}
+
+/// Names and values in turn.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(into = "Vec<Text>", try_from = "Vec<Text>")]
+struct Pairs(Vec<(Vec<u8>, Vec<u8>)>);
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct JsonGroup {
+    name: Text,
+    last_id: Id,
+    entries_read: Option<u64>,
+    consumers: Vec<JsonConsumer>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct JsonConsumer {
+    name: Text,
+    seen_at: u64,
+    active_at: Option<u64>,
+    pending: Vec<(Id, u64, u64)>,
+}
+
+impl From<Pairs> for Vec<Text> {
+    fn from(pairs: Pairs) -> Vec<Text> {
+        pairs.0.into_iter().flat_map(|(name, value)| [Text(name), Text(value)]).collect()
+    }
+}
+
+impl TryFrom<Vec<Text>> for Pairs {
+    type Error = &'static str;
+
+    fn try_from(texts: Vec<Text>) -> Result<Pairs, &'static str> {
+        if texts.is_empty() || !texts.len().is_multiple_of(2) {
+            return Err("an entry has names and values in turn");
+        }
+        let (mut pairs, mut texts) = (Vec::new(), texts.into_iter());
+        while let (Some(name), Some(value)) = (texts.next(), texts.next()) {
+            pairs.push((name.0, value.0));
+        }
+        Ok(Pairs(pairs))
+    }
+}
+
+impl From<Stream> for JsonStream {
+    fn from(stream: Stream) -> JsonStream {
+        let entries = stream.entries.iter().map(|entry| (Id(entry.id), Pairs(entry.fields)));
+        JsonStream {
+            entries: entries.collect(),
+            last_id: Id(stream.last_id),
+            max_deleted_id: Id(stream.max_deleted_id),
+            entries_added: stream.entries_added,
+            groups: stream.groups.into_iter().map(JsonGroup::from).collect(),
+            producers: stream.producers.map(|producers| JsonProducers::from(*producers)),
+        }
+    }
+}
+
+impl From<Group> for JsonGroup {
+    fn from(group: Group) -> JsonGroup {
+        let consumers = group.consumers.into_iter().map(|consumer| JsonConsumer {
+            name: Text(consumer.name),
+            seen_at: consumer.seen_at,
+            active_at: consumer.active_at,
+            pending: Vec::new(),
+        });
+        let mut consumers: Vec<JsonConsumer> = consumers.collect();
+        for Pending { id, consumer, delivered_at, deliveries } in group.pending {
+            consumers[consumer].pending.push((Id(id), delivered_at, deliveries));
+        }
+        JsonGroup {
+            name: Text(group.name),
+            last_id: Id(group.last_id),
+            entries_read: group.entries_read,
+            consumers,
+        }
+    }
+}
+
+impl JsonStream {
+    pub fn into_stream(self) -> Stream {
+        let entries =
+            self.entries.into_iter().map(|(id, fields)| StreamEntry { id: id.0, fields: fields.0 });
+        Stream {
+            entries: entries.collect(),
+            last_id: self.last_id.0,
+            max_deleted_id: self.max_deleted_id.0,
+            entries_added: self.entries_added,
+            producers: self.producers.map(|producers| Box::new(producers.into())),
+            groups: self.groups.into_iter().map(JsonGroup::into_group).collect(),
+        }
+    }
+}
+
+impl JsonGroup {
+    fn into_group(self) -> Group {
+        let (mut consumers, mut pending) = (Vec::new(), Vec::new());
+        for (number, consumer) in self.consumers.into_iter().enumerate() {
+            let JsonConsumer { name, seen_at, active_at, pending: own } = consumer;
+            consumers.push(Consumer { name: name.0, seen_at, active_at });
+            pending.extend(own.into_iter().map(|(id, delivered_at, deliveries)| Pending {
+                id: id.0,
+                consumer: number,
+                delivered_at,
+                deliveries,
+            }));
+        }
+        pending.sort_by_key(|entry| entry.id);
+        Group {
+            name: self.name.0,
+            last_id: self.last_id.0,
+            entries_read: self.entries_read,
+            consumers,
+            pending,
+        }
+    }
+}

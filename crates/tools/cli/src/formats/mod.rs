@@ -1,0 +1,317 @@
+//! The formats of `import` and `export`, with one record per line.
+//!
+//! | format | a line | keeps |
+//! |---|---|---|
+//! | `jsonl` | `{"cmd":"Set","key":"k","value":"v"}` | everything: any bytes, type, expiry, databases, functions; removes too |
+//! | `tsv` | key TAB value, with `\t` `\n` `\r` `\\` escaped | any bytes; no expiry |
+//! | `lines` | the value; the key is the line's number, from 1 | values without newlines |
+//!
+//! Exporting, importing into an empty store and exporting again gives the same bytes, except for
+//! the order of members of sets. An export always ends with a newline.
+
+mod collections;
+mod foreign;
+mod jsonl;
+mod lines;
+mod tsv;
+
+use aryavarth::{UnixMillis, ValueTag};
+use aryavarth_types::catalog;
+use aryavarth_types::rdb;
+use clap::ValueEnum;
+use clap::builder::PossibleValue;
+
+pub use collections::to_json as collection_to_json;
+pub use foreign::Foreign;
+pub use jsonl::{JsonRecord, write_entry};
+pub use tsv::escape;
+
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::files::Place;
+use crate::spelling::{named, type_name};
+use crate::store::Record;
+
+/// The byte order mark, with which some programs start UTF-8 files.
+const MARK: &[u8] = "\u{feff}".as_bytes();
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    /// One JSON object per line, as printed by `log`; preserves everything.
+    Jsonl,
+    /// Key, tab, value; tab, newline, carriage return and backslash as \t \n \r \\; without expiry.
+    Tsv,
+    /// One value per line, the key is the line number; without expiry.
+    Lines,
+}
+
+/// The formats of `export`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExportFormat {
+    Records(Format),
+    /// An RDB file, with this format if the data needs it.
+    Rdb(rdb::Format),
+}
+
+impl ValueEnum for ExportFormat {
+    fn value_variants<'a>() -> &'a [ExportFormat] {
+        &[
+            ExportFormat::Records(Format::Jsonl),
+            ExportFormat::Records(Format::Tsv),
+            ExportFormat::Records(Format::Lines),
+            ExportFormat::Rdb(rdb::Format::Redis8_6),
+            ExportFormat::Rdb(rdb::Format::Valkey9),
+            ExportFormat::Rdb(rdb::Format::Redis7),
+        ]
+    }
+
+    fn to_possible_value(&self) -> Option<PossibleValue> {
+        match self {
+            ExportFormat::Records(format) => format.to_possible_value(),
+            ExportFormat::Rdb(newest) => {
+                let (name, help) = match newest {
+                    rdb::Format::Redis8_6 => (
+                        "rdb",
+                        "RDB file for Redis 7.0; for 7.4 with deadlines of fields, for 8.6 with producers",
+                    ),
+                    rdb::Format::Valkey9 => {
+                        ("rdb-valkey", "The same, with such deadlines for Valkey 9")
+                    }
+                    _ => ("rdb-7.0", "The same, without such deadlines"),
+                };
+                Some(PossibleValue::new(name).help(help))
+            }
+        }
+    }
+}
+
+impl ExportFormat {
+    /// The format for a file name. Fails as [`Format::of`].
+    pub fn of(place: &Place) -> std::result::Result<ExportFormat, Failure> {
+        match place {
+            Place::File(path)
+                if path.extension().is_some_and(|it| it.eq_ignore_ascii_case("rdb")) =>
+            {
+                Ok(ExportFormat::Rdb(rdb::Format::Redis8_6))
+            }
+            _ => Format::of(place).map(ExportFormat::Records),
+        }
+    }
+}
+
+/// What a format cannot represent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeftOut {
+    /// The key, which is not the line number.
+    Key,
+    /// The time of expiry.
+    Expiry,
+}
+
+/// What a line has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Item {
+    /// An operation, and the number of its database.
+    Record(u64, Operation),
+    Catalog(catalog::Entry),
+}
+
+/// An operation from a line of a file or a record of a backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Operation {
+    Set {
+        key: Vec<u8>,
+        value: Vec<u8>,
+        /// The number of the value's type.
+        tag: ValueTag,
+        expires_at: Option<UnixMillis>,
+    },
+    Remove {
+        key: Vec<u8>,
+    },
+}
+
+impl Operation {
+    /// Sets a string that does not expire.
+    pub fn set(key: Vec<u8>, value: Vec<u8>) -> Operation {
+        Operation::Set { key, value, tag: ValueTag::PLAIN, expires_at: None }
+    }
+
+    pub fn key(&self) -> &[u8] {
+        match self {
+            Operation::Set { key, .. } | Operation::Remove { key } => key,
+        }
+    }
+
+    /// The new value; empty for a removal.
+    pub fn value(&self) -> &[u8] {
+        match self {
+            Operation::Set { value, .. } => value,
+            Operation::Remove { .. } => &[],
+        }
+    }
+}
+
+impl Format {
+    /// The format for a file name. There is no default: the wrong format would lose data of an
+    /// export, or import wrong records. Fails with [`Exit::Usage`].
+    /// [`Exit::Usage`] says how to name one.
+    pub fn of(place: &Place) -> std::result::Result<Format, Failure> {
+        Format::of_extension(place).ok_or_else(|| {
+            let text = "unknown format: use a file name that ends in .jsonl, .tsv or .txt, or the option --format";
+            Failure::new(Exit::Usage, text)
+        })
+    }
+
+    fn of_extension(place: &Place) -> Option<Format> {
+        let Place::File(path) = place else { return Some(Format::Jsonl) };
+        let extension = path.extension().and_then(|extension| extension.to_str());
+        match extension.map(str::to_ascii_lowercase).as_deref() {
+            Some("jsonl" | "ndjson" | "json") => Some(Format::Jsonl),
+            Some("tsv") => Some(Format::Tsv),
+            Some("txt") => Some(Format::Lines),
+            _ => None,
+        }
+    }
+
+    /// What the format cannot represent of a record on line `number`.
+    pub fn leaves_out(self, record: &Record, number: u64) -> Option<LeftOut> {
+        match self {
+            Format::Lines if record.key != number.to_string().as_bytes() => Some(LeftOut::Key),
+            Format::Tsv | Format::Lines if record.expires_at.is_some() => Some(LeftOut::Expiry),
+            _ => None,
+        }
+    }
+
+    /// Removes a byte order mark from the first line.
+    pub fn without_mark(self, line: &[u8]) -> &[u8] {
+        match self {
+            Format::Jsonl | Format::Tsv => line.strip_prefix(MARK).unwrap_or(line),
+            // In this format, all bytes belong to the value.
+            Format::Lines => line,
+        }
+    }
+
+    /// Adds a byte order mark to the first line if its own first bytes would be mistaken for one.
+    pub fn protect_start(self, line: &mut Vec<u8>) {
+        if self.without_mark(line).len() < line.len() {
+            line.splice(..0, MARK.iter().copied());
+        }
+    }
+
+    /// Parses line `number`, without its newline. `None` if it is blank. The error describes what
+    /// is wrong.
+    pub fn parse(self, line: &[u8], number: u64) -> Result<Option<Item>, String> {
+        match self {
+            Format::Jsonl => jsonl::parse(line),
+            Format::Tsv => Ok(Some(Item::Record(0, tsv::parse(line)?))),
+            Format::Lines => Ok(Some(Item::Record(0, lines::parse(line, number)))),
+        }
+    }
+
+    /// Appends `record` as a line. Only `jsonl` has the database. The error says why the format cannot
+    /// represent the record.
+    pub fn write(self, database: u64, record: &Record, line: &mut Vec<u8>) -> Result<(), String> {
+        if let (Format::Tsv | Format::Lines, Some(name)) =
+            (self, type_name(record.tag, &record.value))
+        {
+            let key = named(&record.key);
+            return Err(format!("{key} has a value of type {name}: only jsonl preserves types"));
+        }
+        match self {
+            Format::Jsonl => jsonl::write(database, record, line),
+            Format::Tsv => tsv::write(record, line),
+            Format::Lines => lines::write(record, line)?,
+        }
+        line.push(b'\n');
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(key: &[u8], value: &[u8], expires_at: Option<u64>) -> Record {
+        let (tag, expires_at) = (ValueTag::PLAIN, expires_at.map(UnixMillis));
+        Record { key: key.to_vec(), value: value.to_vec(), tag, version: Some(1), expires_at }
+    }
+
+    fn line(format: Format, record: &Record) -> Vec<u8> {
+        let mut line = Vec::new();
+        format.write(0, record, &mut line).unwrap();
+        assert_eq!(line.iter().filter(|byte| **byte == b'\n').count(), 1);
+        assert_eq!(line.pop(), Some(b'\n'));
+        line
+    }
+
+    #[test]
+    fn the_name_selects_the_format() {
+        let formats = [
+            ("a.jsonl", Format::Jsonl),
+            ("a.NDJSON", Format::Jsonl),
+            ("/x.y/a.json", Format::Jsonl),
+            ("a.tsv", Format::Tsv),
+            ("words.txt", Format::Lines),
+            ("-", Format::Jsonl),
+        ];
+        let reported =
+            |name: &str| Format::of_extension(&Place::from(std::ffi::OsString::from(name)));
+        for (name, format) in formats {
+            assert_eq!(reported(name), Some(format), "{name}");
+        }
+        assert_eq!(
+            (reported("words"), reported("/dev/stdin"), reported("a.jsonl.bak")),
+            (None, None, None)
+        );
+    }
+
+    #[test]
+    fn what_is_written_is_read_back() {
+        let every_byte: Vec<u8> = (0..=255).collect();
+        let entries = [
+            entry(b"key", b"value", None),
+            entry(b"key", b"", Some(1_800_000_000_000)),
+            entry("clé\t\"\\".as_bytes(), "a\nb\r\u{0}\\n".as_bytes(), None),
+            entry(&every_byte, &every_byte, Some(0)),
+        ];
+        for entry in entries {
+            for format in [Format::Jsonl, Format::Tsv] {
+                let expires_at = entry.expires_at.filter(|_| format == Format::Jsonl);
+                let (key, value) = (entry.key.clone(), entry.value.clone());
+                let read = format.parse(&line(format, &entry), 1);
+                let tag = ValueTag::PLAIN;
+                assert_eq!(
+                    read,
+                    Ok(Some(Item::Record(0, Operation::Set { key, value, tag, expires_at })))
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn only_jsonl_has_types() {
+        for number in [6, ValueTag::MAX] {
+            let tag = ValueTag::new(number);
+            let record = Record { tag, ..entry(b"key", b"\0\xff", None) };
+            let written = line(Format::Jsonl, &record);
+            let (key, value) = (record.key.clone(), record.value.clone());
+            let read = Format::Jsonl.parse(&written, 1);
+            assert_eq!(
+                read,
+                Ok(Some(Item::Record(0, Operation::Set { key, value, tag, expires_at: None })))
+            );
+            assert!(Format::Tsv.write(0, &record, &mut Vec::new()).is_err());
+            assert!(Format::Lines.write(0, &record, &mut Vec::new()).is_err());
+        }
+    }
+
+    #[test]
+    fn lines_hold_values_without_newlines() {
+        let read = Format::Lines.parse(b" \xffx\r", 7);
+        let (key, value) = (b"7".to_vec(), b" \xffx\r".to_vec());
+        assert_eq!(read, Ok(Some(Item::Record(0, Operation::set(key, value)))));
+        assert_eq!(line(Format::Lines, &entry(b"7", b" \xffx\r", None)), b" \xffx\r");
+        assert!(Format::Lines.write(0, &entry(b"7", b"a\nb", None), &mut Vec::new()).is_err());
+    }
+}

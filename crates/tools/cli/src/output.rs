@@ -1,0 +1,84 @@
+//! Standard output: results as text or as JSON.
+//!
+//! With `--json` each result is one JSON object on one line. As text, only the output of `get`,
+//! `list`, `count`, `log` and `export` is stable across releases.
+
+use std::io::{self, BufWriter, Write};
+
+use indicatif::HumanCount;
+use serde::Serialize;
+
+pub use aryavarth_diagnostics::failure::Style;
+
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+use crate::spool::Spool;
+
+pub struct Output {
+    style: Style,
+    out: BufWriter<Spool>,
+}
+
+impl Output {
+    pub fn new(style: Style) -> Output {
+        Output { style, out: BufWriter::with_capacity(64 << 10, Spool::new()) }
+    }
+
+    pub fn style(&self) -> Style {
+        self.style
+    }
+
+    /// Prints bytes. All methods fail with [`Failure::ReaderGone`] if the reader has closed the
+    /// output.
+    pub fn bytes(&mut self, bytes: &[u8]) -> Result<()> {
+        self.out.write_all(bytes).map_err(|error| broken(&error))
+    }
+
+    pub fn line(&mut self, text: &str) -> Result<()> {
+        self.bytes(text.as_bytes())?;
+        self.bytes(b"\n")
+    }
+
+    pub fn json(&mut self, value: &impl Serialize) -> Result<()> {
+        self.line(&to_json(value))
+    }
+
+    /// Prints a result in the chosen style.
+    pub fn result(&mut self, json: &impl Serialize, text: &str) -> Result<()> {
+        match self.style {
+            Style::Json => self.json(json),
+            Style::Text => self.line(text),
+        }
+    }
+
+    /// Waits until the reader has taken everything. Call it without a store open, as the reader may
+    /// wait for that store.
+    pub fn flush(&mut self) -> Result<()> {
+        self.out.flush().map_err(|error| broken(&error))
+    }
+}
+
+pub fn to_json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("our own types are always JSON")
+}
+
+/// Formats a number of things: "1 record", "2,000 records".
+pub fn counted(number: u64, thing: &str) -> String {
+    let (thing, plural) = match thing.strip_suffix("library") {
+        _ if number == 1 => (thing, ""),
+        Some(kind) => (kind, "libraries"),
+        None if thing.ends_with("index") => (thing, "es"),
+        None => (thing, "s"),
+    };
+    format!("{} {thing}{plural}", HumanCount(number))
+}
+
+fn broken(error: &io::Error) -> Failure {
+    match error.kind() {
+        io::ErrorKind::BrokenPipe => Failure::ReaderGone,
+        io::ErrorKind::StorageFull => {
+            Failure::new(Exit::DiskFull, format!("cannot write the output: {error}"))
+        }
+        _ => Failure::new(Exit::Io, format!("cannot write the output: {error}")),
+    }
+}

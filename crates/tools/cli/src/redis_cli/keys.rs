@@ -1,0 +1,226 @@
+//! `--scan`, and the largest or most used keys: `--bigkeys`, `--memkeys`, `--hotkeys`.
+
+use std::collections::BTreeMap;
+
+use aryavarth_resp::{Command, Value, cmd};
+use aryavarth_types::types::{TypeInfo, ValueType};
+
+use super::failure;
+use super::options::Options;
+use crate::failure::Result;
+use crate::output::Output;
+use crate::remote::{Effect, Link};
+use crate::repl::Form;
+use crate::repl::words::quoted;
+
+/// Number of `SCAN` commands between two pauses of `-i`.
+const STEPS_BETWEEN_PAUSES: u64 = 100;
+/// Number of keys that `--hotkeys` prints.
+const HOT_KEYS: usize = 16;
+
+/// What is measured of each key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Measure {
+    Elements,
+    Memory,
+    /// The access frequency of the policies `allkeys-lfu` and `volatile-lfu`.
+    Uses,
+}
+
+/// Prints all keys that match the pattern.
+pub fn list(options: &Options, output: &mut Output) -> Result<()> {
+    let mut link = options.endpoint.connect()?;
+    each_page(&mut link, options, |_, keys| {
+        for key in keys {
+            let text = match options.form {
+                Form::Formatted => quoted(key).into_bytes(),
+                _ => key.clone(),
+            };
+            output.bytes(&text)?;
+            output.bytes(b"\n")?;
+        }
+        output.flush()
+    })
+}
+
+/// Calls `visit` with the keys of each `SCAN`.
+fn each_page(
+    link: &mut Link,
+    options: &Options,
+    mut visit: impl FnMut(&mut Link, &[Vec<u8>]) -> Result<()>,
+) -> Result<()> {
+    let (mut cursor, mut steps) = (b"0".to_vec(), 0_u64);
+    loop {
+        let mut scan = cmd("SCAN").arg(&cursor);
+        if let Some(pattern) = &options.pattern {
+            scan = scan.arg("MATCH").arg(pattern);
+        }
+        if options.count != 10 {
+            scan = scan.arg("COUNT").number(options.count);
+        }
+        let Value::Array(reply) = checked(link.try_ask(&scan, Effect::Reads)?)? else {
+            return Err(failure("Error: unexpected reply to SCAN"));
+        };
+        let [Value::Bulk(next), Value::Array(found)] = &reply[..] else {
+            return Err(failure("Error: unexpected reply to SCAN"));
+        };
+        let keys: Vec<Vec<u8>> = found.iter().filter_map(bulk).collect();
+        visit(link, &keys)?;
+        cursor.clone_from(next);
+        if cursor == b"0" {
+            return Ok(());
+        }
+        steps += 1;
+        if steps.is_multiple_of(STEPS_BETWEEN_PAUSES) && !options.interval.is_zero() {
+            std::thread::sleep(options.interval);
+        }
+    }
+}
+
+fn bulk(value: &Value) -> Option<Vec<u8>> {
+    match value {
+        Value::Bulk(bytes) => Some(bytes.clone()),
+        _ => None,
+    }
+}
+
+fn checked(value: Value) -> Result<Value> {
+    match value {
+        Value::Error(error) => Err(failure(format!("Error: {error}"))),
+        value => Ok(value),
+    }
+}
+
+/// Sends commands in one pipeline and returns their replies.
+fn pipeline(link: &mut Link, commands: &[Command]) -> Result<Vec<Value>> {
+    let mut packed = Vec::new();
+    commands.iter().for_each(|command| command.pack_into(&mut packed));
+    link.send(&packed).map_err(|broken| link.lost(&broken, Effect::Reads))?;
+    commands.iter().map(|_| link.reply(Effect::Reads)).collect()
+}
+
+/// The keys of one type.
+#[derive(Default)]
+struct Sample {
+    keys: u64,
+    total: u64,
+    largest: Option<(u64, String)>,
+}
+
+/// Prints the largest key of each type, and a summary; or the keys that are used most.
+pub fn largest(options: &Options, measure: Measure, output: &mut Output) -> Result<()> {
+    let mut link = options.endpoint.connect()?;
+    let Value::Integer(all) = checked(link.try_ask(&cmd("DBSIZE"), Effect::Reads)?)? else {
+        return Err(failure("Error: unexpected reply to DBSIZE"));
+    };
+    let sought = if measure == Measure::Uses { "hot keys" } else { "biggest keys" };
+    output.line(&format!(
+        "\n# Reading all keys in search of the {sought}.\n\
+         # To reduce the load on the server, add -i SECONDS:\n\
+         # the search then pauses after every 100 pages.\n"
+    ))?;
+    if measure == Measure::Uses {
+        return most_used(&mut link, options, output);
+    }
+    let mut samples: BTreeMap<&str, Sample> = BTreeMap::new();
+    let (mut sampled, mut length) = (0_u64, 0_usize);
+    each_page(&mut link, options, |link, keys| {
+        let types = keys.iter().map(|key| cmd("TYPE").arg(key)).collect::<Vec<_>>();
+        let types = pipeline(link, &types)?;
+        let known = types.iter().map(|reply| match reply {
+            Value::Simple(name) => ValueType::named(name.as_bytes()).map(ValueType::info),
+            _ => None,
+        });
+        // A key that was deleted meanwhile has no type.
+        let known: Vec<_> =
+            keys.iter().zip(known).filter_map(|(key, kind)| Some((key, kind?))).collect();
+        let sizes = known.iter().map(|(key, info)| match (measure, info.length) {
+            (Measure::Elements, Some(length)) => cmd(length.command).arg(key),
+            _ => match options.memory_samples {
+                Some(samples) => cmd("MEMORY").arg("USAGE").arg(key).arg("SAMPLES").number(samples),
+                None => cmd("MEMORY").arg("USAGE").arg(key),
+            },
+        });
+        let sizes = pipeline(link, &sizes.collect::<Vec<_>>())?;
+        let percent = 100.0 * sampled as f64 / all.max(1) as f64;
+        for ((key, info @ TypeInfo { name, .. }), size) in known.iter().zip(&sizes) {
+            let Value::Integer(size) = size else { continue };
+            let size = u64::try_from(*size).unwrap_or(0);
+            let sample = samples.entry(name).or_default();
+            sample.keys += 1;
+            sample.total += size;
+            length += key.len();
+            sampled += 1;
+            if sample.largest.as_ref().is_none_or(|(largest, _)| size > *largest) {
+                let (name_of_key, unit) = (quoted(key), unit_of(measure, info));
+                output.line(&format!(
+                    "[{percent:05.2}%] Biggest {name:<6} found so far '{name_of_key}' with {size} {unit}"
+                ))?;
+                sample.largest = Some((size, name_of_key));
+            }
+        }
+        output.flush()
+    })?;
+    summary(measure, &samples, sampled, length, output)
+}
+
+fn unit_of(measure: Measure, info: &TypeInfo) -> &'static str {
+    info.length.filter(|_| measure == Measure::Elements).map_or("bytes", |length| length.unit)
+}
+
+fn summary(
+    measure: Measure,
+    samples: &BTreeMap<&str, Sample>,
+    sampled: u64,
+    length: usize,
+    output: &mut Output,
+) -> Result<()> {
+    let is_shown =
+        |it: &ValueType| !matches!(it, ValueType::Module(_)) || samples.contains_key(it.name());
+    let types = || ValueType::all().filter(is_shown).map(ValueType::info);
+    let average = |total: f64, count: u64| if count == 0 { 0.0 } else { total / count as f64 };
+    output.line(&format!(
+        "\n-------- summary -------\n\nSampled {sampled} keys in the keyspace!\n\
+         Total key length in bytes is {length} (avg len {:.2})\n",
+        average(length as f64, sampled)
+    ))?;
+    for info @ TypeInfo { name, .. } in types() {
+        if let Some((size, key)) = samples.get(name).and_then(|sample| sample.largest.as_ref()) {
+            let unit = unit_of(measure, info);
+            output.line(&format!("Biggest {name:>6} found '{key}' has {size} {unit}"))?;
+        }
+    }
+    output.line("")?;
+    for info @ TypeInfo { name, .. } in types() {
+        let (keys, total) = samples.get(name).map_or((0, 0), |sample| (sample.keys, sample.total));
+        let percent = average(100.0 * keys as f64, sampled);
+        let (unit, average) = (unit_of(measure, info), average(total as f64, keys));
+        output.line(&format!(
+            "{keys} {name}s with {total} {unit} ({percent:05.2}% of keys, avg size {average:.2})"
+        ))?;
+    }
+    Ok(())
+}
+
+fn most_used(link: &mut Link, options: &Options, output: &mut Output) -> Result<()> {
+    let mut hottest: Vec<(i64, String)> = Vec::new();
+    let mut sampled = 0;
+    each_page(link, options, |link, keys| {
+        let asked: Vec<_> = keys.iter().map(|key| cmd("OBJECT").arg("FREQ").arg(key)).collect();
+        for (key, uses) in keys.iter().zip(pipeline(link, &asked)?) {
+            sampled += 1;
+            if let Value::Integer(uses) = checked(uses)? {
+                hottest.push((uses, quoted(key)));
+            }
+        }
+        hottest.sort_by_key(|(uses, _)| std::cmp::Reverse(*uses));
+        hottest.truncate(HOT_KEYS);
+        Ok(())
+    })?;
+    output
+        .line(&format!("\n-------- summary -------\n\nSampled {sampled} keys in the keyspace!"))?;
+    for (uses, key) in hottest {
+        output.line(&format!("hot key found with counter: {uses}\tkeyname: {key}"))?;
+    }
+    Ok(())
+}

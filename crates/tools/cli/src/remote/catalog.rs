@@ -1,0 +1,89 @@
+//! Reads and adds the libraries of functions and the definitions of indexes of a server.
+
+use std::slice;
+
+use aryavarth::limits::MAX_VALUE_LENGTH;
+use aryavarth_client::Info;
+use aryavarth_resp::{Command, ErrorReply, Value, cmd};
+use aryavarth_types::catalog::{Entry, IfExists, IndexEntry};
+use aryavarth_types::rdb;
+
+use super::kind::ServerKind;
+use super::link::{Effect, Link};
+use super::replies::{bytes, elements, refusal, unexpected};
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+use crate::store::Added;
+
+/// The libraries. Those of a Redis may stand for indexes. Before Redis 7 there are none.
+pub fn libraries(link: &mut Link) -> Result<Vec<Entry>> {
+    let Some(reply) = ask_if_known(link, &dump_functions())? else {
+        return Ok(Vec::new());
+    };
+    let payload = bytes("FUNCTION DUMP", reply, link.name())?.unwrap_or_default();
+    rdb::decode_functions(&payload, MAX_VALUE_LENGTH).map_err(|error| {
+        Failure::new(Exit::Input, format!("{}: FUNCTION DUMP: {error}", link.name()))
+    })
+}
+
+/// The definitions of the indexes. A Redis shows none.
+pub fn indexes(link: &mut Link) -> Result<Vec<Entry>> {
+    let Some(reply) = ask_if_known(link, &cmd("FT._DUMP"))? else { return Ok(Vec::new()) };
+    let entry = |value: Value| {
+        let index = IndexEntry::of_arguments(value.elements().iter().filter_map(Value::bytes));
+        index.map(Entry::Index).ok_or_else(|| unexpected("FT._DUMP", &value, link.name()))
+    };
+    elements("FT._DUMP", reply, link.name())?.into_iter().map(entry).collect()
+}
+
+/// Adds an entry. A Redis gets an index as a library, as from an RDB file.
+pub(super) fn add(link: &mut Link, entry: &Entry, if_exists: IfExists) -> Result<Added> {
+    let is_conflict = |error: &ErrorReply| {
+        let text = error.to_string();
+        if_exists == IfExists::Refuse && text.ends_with("already exists")
+            || text.starts_with("ERR another index has the name")
+    };
+    if let Entry::Index(index) = entry {
+        match link.ask_until_led(&index.command(if_exists), Effect::Writes)? {
+            Value::Error(error) if is_unknown_command(&error) => {}
+            Value::Error(error) if is_conflict(&error) => return Ok(Added::NameIsTaken),
+            Value::Error(error) => return Err(refusal(&error, link.endpoint())),
+            _ => return Ok(Added::Yes),
+        }
+    }
+    let payload = rdb::encode_functions(slice::from_ref(entry));
+    let restore = cmd("FUNCTION").arg("RESTORE").arg(payload).arg(if_exists.word());
+    match link.ask_until_led(&restore, Effect::Writes)? {
+        Value::Error(error) if !is_conflict(&error) => Err(refusal(&error, link.endpoint())),
+        Value::Error(_) if !libraries(link)?.contains(entry) => Ok(Added::NameIsTaken),
+        _ => Ok(Added::Yes),
+    }
+}
+
+/// `None` if the server lacks the command. Any other error may hide entries, so it is a failure.
+fn ask_if_known(link: &mut Link, command: &Command) -> Result<Option<Value>> {
+    match link.try_ask(command, Effect::Reads)? {
+        Value::Error(error) if is_unknown_command(&error) && !has_catalog(link, command) => {
+            Ok(None)
+        }
+        Value::Error(error) => Err(refusal(&error, link.endpoint())),
+        reply => Ok(Some(reply)),
+    }
+}
+
+/// Whether the server may have entries although it does not know `command`, as after `rename-command`.
+fn has_catalog(link: &mut Link, command: &Command) -> bool {
+    if ServerKind::ask(link).is_some_and(|kind| kind != ServerKind::Redis) {
+        return true;
+    }
+    let libraries = |info: Info| info.number("number_of_libraries");
+    *command == dump_functions() && link.info("memory").ok().and_then(libraries) > Some(0)
+}
+
+fn dump_functions() -> Command {
+    cmd("FUNCTION").arg("DUMP")
+}
+
+fn is_unknown_command(error: &ErrorReply) -> bool {
+    error.to_string().starts_with("ERR unknown command")
+}

@@ -1,0 +1,244 @@
+//! Writes batches to a server. Each batch is a transaction, and several are in flight.
+
+use std::collections::VecDeque;
+
+use aryavarth::ValueTag;
+use aryavarth_client::ConnectionError;
+use aryavarth_resp::{Command, Value, cmd};
+use aryavarth_topology::sealed;
+use aryavarth_types::catalog::{Entry, IfExists};
+use aryavarth_types::{rdb, types};
+
+use super::kind::ServerKind;
+use super::link::{Aborted, Effect, Link};
+use super::replies::{is_undone_by_record, refusal, refused};
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+use crate::formats::Operation;
+use crate::spelling::named;
+use crate::store::{Added, Batch, Outcome, Refused};
+
+pub struct RemoteIngest {
+    link: Link,
+    payloads: Payloads,
+    /// Batches that were sent and not yet answered.
+    sent: VecDeque<Sent>,
+    /// An error after which nothing can be sent.
+    broken: bool,
+    /// An error after which no answers arrive.
+    silent: bool,
+}
+
+struct Sent {
+    batch: Batch,
+    /// Why the batch could not be sent.
+    failure: Option<Failure>,
+}
+
+impl RemoteIngest {
+    /// Prepares writes to the server behind `link`. Fails if the user may not run transactions.
+    pub fn begin(mut link: Link) -> Result<RemoteIngest> {
+        link.try_transactions()?;
+        let payloads = Payloads::of(&mut link);
+        Ok(RemoteIngest { link, payloads, sent: VecDeque::new(), broken: false, silent: false })
+    }
+
+    /// Writes to another database from now on. No batch may be in flight.
+    pub fn select(&mut self, database: u64) -> Result<()> {
+        self.link.select(database)
+    }
+
+    /// Adds an entry of the catalog. No batch may be in flight.
+    pub fn add_entry(&mut self, entry: &Entry, if_exists: IfExists) -> Result<Added> {
+        super::catalog::add(&mut self.link, entry, if_exists)
+    }
+
+    /// Sends a batch without waiting for earlier ones.
+    pub fn submit(&mut self, batch: Batch) {
+        let failure = if self.broken {
+            Some(self.link.lost(&ConnectionError::Closed, Effect::Reads))
+        } else {
+            self.send(batch.operations()).err()
+        };
+        self.sent.push_back(Sent { batch, failure });
+    }
+
+    fn send(&mut self, operations: &[Operation]) -> Result<()> {
+        let mut packed = Vec::new();
+        // A single record needs no transaction, and may be longer without one.
+        let is_alone = operations.len() == 1;
+        if !is_alone {
+            cmd("MULTI").pack_into(&mut packed);
+        }
+        for operation in operations {
+            command(operation, self.payloads).pack_into(&mut packed);
+        }
+        if !is_alone {
+            cmd("EXEC").pack_into(&mut packed);
+        }
+        self.link.send(&packed).map_err(|broken| {
+            // Without `EXEC`, the server runs none of the commands.
+            self.broken = true;
+            self.link.lost(&broken, Effect::Reads)
+        })
+    }
+
+    /// Waits for the oldest batch in flight. `None` if there is none.
+    pub fn wait(&mut self) -> Option<Outcome> {
+        let Sent { batch, failure } = self.sent.pop_front()?;
+        let result = match failure {
+            Some(failure) => Err(failure),
+            None => self.answer(batch.operations()),
+        };
+        Some(Outcome { records: batch.len() as u64, bytes: batch.bytes(), result })
+    }
+
+    /// Reads the replies to a batch. Returns the records that the server refused.
+    fn answer(&mut self, operations: &[Operation]) -> Result<Vec<Refused>> {
+        if self.silent {
+            return Err(self.link.lost(&ConnectionError::Closed, Effect::Writes));
+        }
+        let replies = match operations {
+            [_] => self.link.reply(Effect::Writes).map(|reply| vec![reply]),
+            _ => self.executed(operations),
+        };
+        if replies.as_ref().is_err_and(|failure| failure.is(Exit::OutcomeUnknown)) {
+            (self.broken, self.silent) = (true, true);
+        }
+        let answered = operations.iter().zip(replies?).enumerate();
+        let refused = answered.filter_map(|(number, (operation, reply))| match reply {
+            Value::Error(error) => Some(refused(number, operation, &error, self.link.endpoint())),
+            _ => None,
+        });
+        Ok(refused.collect())
+    }
+
+    /// Reads the replies to a transaction: one for each operation.
+    fn executed(&mut self, operations: &[Operation]) -> Result<Vec<Value>> {
+        if let Err(refused) = self.link.answer(Effect::Writes) {
+            // Remaining replies would be mistaken for those of the next batches.
+            (self.broken, self.silent) = (true, true);
+            return Err(refused);
+        }
+        let Aborted { error, command } = match self.link.executed(operations.len())? {
+            Ok(replies) => return Ok(replies),
+            Err(aborted) => aborted,
+        };
+        let failure = refusal(&error, self.link.endpoint());
+        match command.and_then(|number| operations.get(number)) {
+            Some(operation) => Err(failure.prefixed(&named(operation.key()))),
+            None if is_undone_by_record(&error) && !self.broken => self.repeat_singly(operations),
+            None => Err(failure),
+        }
+    }
+
+    /// Sends an undone batch without a transaction, so that only its unfit records fail. The later
+    /// batches follow it again, because they may have newer values of its keys.
+    fn repeat_singly(&mut self, operations: &[Operation]) -> Result<Vec<Value>> {
+        let replies = self.exchange_singly(operations).inspect_err(|_| {
+            self.broken = true;
+            self.silent = true;
+        })?;
+        std::mem::take(&mut self.sent).into_iter().for_each(|later| self.submit(later.batch));
+        Ok(replies)
+    }
+
+    fn exchange_singly(&mut self, operations: &[Operation]) -> Result<Vec<Value>> {
+        for later in &self.sent {
+            let count = later.batch.len();
+            // `MULTI` and `EXEC` have replies, too.
+            let replies = if count == 1 { 1 } else { count + 2 };
+            (0..replies).try_for_each(|_| self.link.reply(Effect::Writes).map(drop))?;
+        }
+        let mut packed = Vec::new();
+        for operation in operations {
+            command(operation, self.payloads).pack_into(&mut packed);
+        }
+        self.link.send(&packed).map_err(|broken| self.link.lost(&broken, Effect::Writes))?;
+        operations.iter().map(|_| self.link.reply(Effect::Writes)).collect()
+    }
+}
+
+/// The payloads for `RESTORE` that a server understands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Payloads {
+    /// Values as Aryavarth stores them.
+    Stored,
+    /// Those of `DUMP` of Redis.
+    Dumped,
+    /// Those of Valkey, which has its own form for deadlines of fields.
+    DumpedByValkey,
+}
+
+impl Payloads {
+    pub(super) fn of(link: &mut Link) -> Payloads {
+        // A server that hides its name also understands those of Redis.
+        let Ok(info) = link.info("server") else { return Payloads::Dumped };
+        match ServerKind::from_info(&info) {
+            ServerKind::Cluster | ServerKind::Standalone => Payloads::Stored,
+            ServerKind::Redis if info.get("valkey_version").is_some() => Payloads::DumpedByValkey,
+            ServerKind::Redis => Payloads::Dumped,
+        }
+    }
+
+    /// The payload for a collection.
+    fn seal(self, key: &[u8], value: &[u8], tag: ValueTag) -> Vec<u8> {
+        let object = (self != Payloads::Stored).then(|| types::unpack(tag, value)).flatten();
+        match object {
+            Some(object) if self == Payloads::DumpedByValkey => rdb::encode_for_valkey(&object),
+            Some(object) => rdb::encode(&object),
+            None => sealed::seal_value(key, value, tag),
+        }
+    }
+}
+
+/// The command for an operation.
+pub(super) fn command(operation: &Operation, payloads: Payloads) -> Command {
+    match operation {
+        Operation::Set { key, value, tag, expires_at } if *tag != ValueTag::PLAIN => {
+            let payload = payloads.seal(key, value, *tag);
+            let at = expires_at.map_or(0, |at| at.0.clamp(1, i64::MAX as u64));
+            cmd("RESTORE").arg(key).number(at).arg(payload).arg("REPLACE").arg("ABSTTL")
+        }
+        Operation::Set { key, value, expires_at, .. } => {
+            let set = cmd("SET").arg(key).arg(value);
+            match expires_at {
+                // Redis uses signed numbers and refuses 0.
+                Some(at) => set.arg("PXAT").number(at.0.clamp(1, i64::MAX as u64)),
+                None => set,
+            }
+        }
+        Operation::Remove { key } => cmd("DEL").arg(key),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth::UnixMillis;
+
+    use super::*;
+
+    #[test]
+    fn collections_are_restored() {
+        let (key, value, tag) = (b"k".to_vec(), b"v".to_vec(), ValueTag::new(4));
+        let set = Operation::Set { key, value, tag, expires_at: None };
+        let packed = command(&set, Payloads::Stored).packed();
+        assert!(packed.starts_with(b"*6\r\n$7\r\nRESTORE\r\n$1\r\nk\r\n$1\r\n0\r\n"));
+        assert!(packed.ends_with(b"REPLACE\r\n$6\r\nABSTTL\r\n"));
+    }
+
+    #[test]
+    fn expiry_is_kept_as_an_instant() {
+        let set = |at| Operation::Set {
+            key: b"k".to_vec(),
+            value: b"\xff".to_vec(),
+            tag: ValueTag::PLAIN,
+            expires_at: Some(UnixMillis(at)),
+        };
+        let packed = command(&set(1_800_000_000_000), Payloads::Dumped).packed();
+        let expected =
+            b"*5\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\n\xff\r\n$4\r\nPXAT\r\n$13\r\n1800000000000\r\n";
+        assert_eq!(packed, expected);
+        assert!(command(&set(0), Payloads::Stored).packed().ends_with(b"$1\r\n1\r\n"));
+    }
+}

@@ -1,0 +1,189 @@
+//! Writes batches to a cluster. Each write is sent to the node that leads the slot of its key.
+//!
+//! ```text
+//!  batch ─┬─▶ node 1   SET SET …      a pipeline for each node
+//!         ├─▶ node 2   SET …
+//!         └─▶ node 3   SET SET …      MOVED, TRYAGAIN ─▶ once more, and what follows it on the same key
+//! ```
+//!
+//! Invariants:
+//! - A batch is sent after the previous one was answered, so the writes of a key stay in order.
+//! - A batch is not atomic: after a crash, any of its writes may exist.
+
+use std::collections::BTreeSet;
+
+use aryavarth_client::{RETRY_DELAY, moved_to};
+use aryavarth_resp::{ErrorReply, Value};
+use aryavarth_types::catalog::{Entry, IfExists};
+
+use super::cluster::Leaders;
+use super::ingest::{Payloads, command};
+use super::link::{Effect, Link};
+use super::replies::refused;
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+use crate::formats::Operation;
+use crate::store::{Added, Batch, Outcome, Refused};
+
+/// Maximum number of attempts for a write that no node accepts. They take ten seconds.
+const MAX_TRIES: usize = 100;
+
+pub struct ClusterIngest {
+    leaders: Leaders,
+    /// A connection to each leader.
+    links: Vec<Link>,
+    payloads: Payloads,
+    sent: Option<Sent>,
+}
+
+struct Sent {
+    batch: Batch,
+    /// For each connection, why it broke.
+    broken: Vec<Option<Failure>>,
+}
+
+/// The writes of a batch that were not executed.
+#[derive(Default)]
+struct Unwritten<'b> {
+    /// Writes to repeat, with their positions in the batch.
+    postponed: Vec<(usize, &'b Operation)>,
+    refused: Vec<Refused>,
+}
+
+impl ClusterIngest {
+    /// Prepares writes to the cluster of the node behind `link`. `None` if it does not belong to a
+    /// cluster.
+    pub fn of(link: &mut Link) -> Result<Option<ClusterIngest>> {
+        let Some(leaders) = Leaders::of(link)? else { return Ok(None) };
+        let open = leaders.places().iter().map(|place| link.beside(place));
+        let links = open.collect::<Result<_>>()?;
+        let payloads = Payloads::of(link);
+        Ok(Some(ClusterIngest { leaders, links, payloads, sent: None }))
+    }
+
+    /// Writes to another database from now on. No batch may be in flight.
+    pub fn select(&mut self, database: u64) -> Result<()> {
+        self.links.iter_mut().try_for_each(|link| link.select(database))
+    }
+
+    /// Adds an entry of the catalog on each leader. No batch may be in flight.
+    pub fn add_entry(&mut self, entry: &Entry, if_exists: IfExists) -> Result<Added> {
+        for link in &mut self.links {
+            if super::catalog::add(link, entry, if_exists)? == Added::NameIsTaken {
+                return Ok(Added::NameIsTaken);
+            }
+        }
+        Ok(Added::Yes)
+    }
+
+    /// Sends a batch. The previous one must be answered.
+    pub fn submit(&mut self, batch: Batch) {
+        assert!(self.sent.is_none(), "one batch at a time");
+        let mut packed = vec![Vec::new(); self.links.len()];
+        for operation in batch.operations() {
+            let owner = self.leaders.owner(operation.key());
+            command(operation, self.payloads).pack_into(&mut packed[owner]);
+        }
+        let send = |(link, packed): (&mut Link, Vec<u8>)| {
+            let sent = if packed.is_empty() { Ok(()) } else { link.send(&packed) };
+            sent.err().map(|broken| link.lost(&broken, Effect::Writes))
+        };
+        let broken = self.links.iter_mut().zip(packed).map(send).collect();
+        self.sent = Some(Sent { batch, broken });
+    }
+
+    /// Waits for the replies to the batch. `None` if there is none.
+    pub fn wait(&mut self) -> Option<Outcome> {
+        let Sent { batch, mut broken } = self.sent.take()?;
+        let Unwritten { postponed, mut refused } = self.read_replies(&batch, &mut broken);
+        if !postponed.is_empty() {
+            self.learn();
+        }
+        let result: Result<()> = match broken.into_iter().flatten().next() {
+            Some(failure) => Err(failure),
+            None => postponed.into_iter().try_for_each(|(number, operation)| {
+                refused.extend(self.insist(number, operation)?);
+                Ok(())
+            }),
+        };
+        refused.sort_by_key(|record| record.before);
+        let (records, bytes) = (batch.len() as u64, batch.bytes());
+        let is_alone = records == 1;
+        let result = result.map(|()| refused).map_err(|failure| {
+            if is_alone { failure } else { failure.after_part("an unknown part of its batch") }
+        });
+        Some(Outcome { records, bytes, result })
+    }
+
+    fn read_replies<'b>(
+        &mut self,
+        batch: &'b Batch,
+        broken: &mut [Option<Failure>],
+    ) -> Unwritten<'b> {
+        let (mut unwritten, mut keys) = (Unwritten::default(), BTreeSet::new());
+        for (number, operation) in batch.operations().iter().enumerate() {
+            let owner = self.leaders.owner(operation.key());
+            if broken[owner].is_some() {
+                continue;
+            }
+            let link = &mut self.links[owner];
+            match link.reply(Effect::Writes) {
+                Ok(Value::Error(error)) if passes(&error) => {
+                    keys.insert(operation.key());
+                    unwritten.postponed.push((number, operation));
+                }
+                Ok(Value::Error(error)) => {
+                    let record = refused(number, operation, &error, link.endpoint());
+                    unwritten.refused.push(record);
+                }
+                // A later write of the same key must be repeated, too, to keep the order.
+                Ok(_) if keys.contains(operation.key()) => {
+                    unwritten.postponed.push((number, operation));
+                }
+                Ok(_) => {}
+                Err(failure) => broken[owner] = Some(failure),
+            }
+        }
+        unwritten
+    }
+
+    /// Repeats a write until a leader accepts or refuses it.
+    fn insist(&mut self, number: usize, operation: &Operation) -> Result<Option<Refused>> {
+        let mut tries = 0;
+        loop {
+            tries += 1;
+            let owner = self.leaders.owner(operation.key());
+            let link = &mut self.links[owner];
+            let failure = match link.ask_leader(&command(operation, self.payloads), Effect::Writes)
+            {
+                Ok(Value::Error(error)) => {
+                    let record = refused(number, operation, &error, link.endpoint());
+                    if !record.failure.is(Exit::Unreachable) {
+                        return Ok(Some(record));
+                    }
+                    record.failure
+                }
+                Ok(_) => return Ok(None),
+                Err(failure) => failure,
+            };
+            if !failure.is(Exit::Unreachable) || tries == MAX_TRIES {
+                return Err(failure);
+            }
+            std::thread::sleep(RETRY_DELAY);
+            self.learn();
+        }
+    }
+
+    /// Updates the leaders from any node.
+    fn learn(&mut self) {
+        let known = self.links.iter_mut().find_map(|link| ClusterIngest::of(link).ok().flatten());
+        if let Some(known) = known {
+            *self = known;
+        }
+    }
+}
+
+/// Whether the write was not done and can be repeated.
+fn passes(error: &ErrorReply) -> bool {
+    moved_to(error).is_some() || matches!(error.code(), "TRYAGAIN" | "CLUSTERDOWN" | "LOADING")
+}

@@ -1,0 +1,130 @@
+//! Bytes in JSON: as text if they are UTF-8, otherwise as base64. Values of collections are JSON
+//! themselves.
+//!
+//! ```text
+//! b"john"  ─▶  "value":"john"
+//! b"\xff"  ─▶  "value_base64":"/w=="
+//! a hash   ─▶  "value":{"name":"john"}
+//! ```
+
+use std::borrow::Cow;
+
+use aryavarth::ValueTag;
+use aryavarth_types::types::{self, ValueType};
+pub use aryavarth_types::validity::named;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::formats::collection_to_json;
+use crate::store::Record;
+
+/// Bytes as one of two JSON fields.
+pub fn spell(bytes: &[u8]) -> (Option<&str>, Option<String>) {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => (Some(text), None),
+        Err(_) => (None, Some(to_base64(bytes))),
+    }
+}
+
+/// A value in the field `value`.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub enum JsonValue<'a> {
+    Text(&'a str),
+    Collection(Value),
+}
+
+/// A value as one of two JSON fields. The second one contains the stored bytes of a collection if it is
+/// malformed or of an unknown type.
+pub fn spell_value(tag: ValueTag, bytes: &[u8]) -> (Option<JsonValue<'_>>, Option<String>) {
+    if tag == ValueTag::PLAIN {
+        let (text, base64) = spell(bytes);
+        return (text.map(JsonValue::Text), base64);
+    }
+    match types::unpack(tag, bytes) {
+        Some(object) => (Some(JsonValue::Collection(collection_to_json(object))), None),
+        None => (None, Some(to_base64(bytes))),
+    }
+}
+
+/// Encodes bytes as standard base64 with padding.
+pub fn to_base64(bytes: &[u8]) -> String {
+    STANDARD.encode(bytes)
+}
+
+/// Decodes standard base64 with padding.
+pub fn from_base64(text: impl AsRef<[u8]>) -> Result<Vec<u8>, String> {
+    STANDARD.decode(text).map_err(|error| format!("not base64: {error}"))
+}
+
+/// The name of the type of a value. `None` for strings. For a type of a later release, and for the root
+/// of a large collection, this is the number.
+pub fn type_name(tag: ValueTag, value: &[u8]) -> Option<Cow<'static, str>> {
+    match ValueType::of(tag, value).filter(|value_type| value_type.tag() == tag) {
+        Some(ValueType::String) => None,
+        Some(value_type) => Some(value_type.name().into()),
+        None => Some(tag.number().to_string().into()),
+    }
+}
+
+/// The tag of the type with this name or number.
+pub fn tag_named(name: &str) -> Result<ValueTag, String> {
+    if let Some(value_type) = ValueType::named(name.as_bytes()) {
+        return Ok(value_type.tag());
+    }
+    let number = name.parse().ok().filter(|number| *number <= ValueTag::MAX);
+    number.map(ValueTag::new).ok_or_else(|| {
+        let mut known = Vec::from_iter(ValueType::all());
+        known.sort_by_key(|it| it.number());
+        let known = Vec::from_iter(known.into_iter().map(ValueType::name)).join(", ");
+        format!("unknown type {name:?}; known: {known}")
+    })
+}
+
+/// Whether a record is printed with its value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Values {
+    Shown,
+    Hidden,
+}
+
+/// A record in the output of `get --json` and `list --json`.
+#[derive(Serialize)]
+pub struct JsonEntry<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_base64: Option<String>,
+    /// Missing for strings.
+    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    value_type: Option<Cow<'static, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<JsonValue<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
+    /// Null if unknown.
+    version: Option<u64>,
+    /// Milliseconds since 1970. Null if the key does not expire.
+    expires_at: Option<u64>,
+}
+
+impl<'a> JsonEntry<'a> {
+    pub fn new(record: &'a Record, values: Values) -> JsonEntry<'a> {
+        let (key, key_base64) = spell(&record.key);
+        let (value, value_base64) = match values {
+            Values::Shown => spell_value(record.tag, &record.value),
+            Values::Hidden => (None, None),
+        };
+        JsonEntry {
+            key,
+            key_base64,
+            value_type: type_name(record.tag, &record.value),
+            value,
+            value_base64,
+            version: record.version,
+            expires_at: record.expires_at.map(|at| at.0),
+        }
+    }
+}

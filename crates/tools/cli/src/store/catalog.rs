@@ -1,0 +1,64 @@
+//! The catalog of a store in a directory, where a server finds it.
+
+use aryavarth::KvStore;
+use aryavarth_query::Definition;
+use aryavarth_topology::reserved::FUNCTIONS;
+use aryavarth_types::catalog::{self, Entry, IfExists, MAX_BYTES};
+
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+
+/// Whether a catalog has an entry after it was added.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Added {
+    Yes,
+    /// A different entry has one of its names, and stays.
+    NameIsTaken,
+}
+
+/// The entries of a stored catalog, if there is one.
+pub fn catalog_entries(stored: Option<Vec<u8>>) -> Result<Vec<Entry>> {
+    stored.map_or(Ok(Vec::new()), |stored| catalog::decode(&stored)).map_err(|error| {
+        Failure::new(Exit::Corrupt, format!("the stored functions and indexes: {error}"))
+    })
+}
+
+/// Fails with [`Exit::Input`] if the entry is an index that a server would refuse.
+pub fn check_index(entry: &Entry) -> Result<()> {
+    let Entry::Index(index) = entry else { return Ok(()) };
+    Definition::of_entry(index).map(drop).map_err(|error| {
+        let (name, why) = (index.name.escape_ascii(), error.to_string());
+        let text = format!("the search index \"{name}\" is invalid: {}", why.escape_debug());
+        Failure::new(Exit::Input, text)
+    })
+}
+
+/// Adds an entry by the rules of `FT._RESTORE`: an equal index gets further aliases.
+pub(super) fn add(store: &KvStore, entry: &Entry, if_exists: IfExists) -> Result<Added> {
+    check_index(entry)?;
+    let mut entries = catalog_entries(store.get(FUNCTIONS)?)?;
+    let has_name = |it: &Entry| it.is_index() == entry.is_index() && it.name() == entry.name();
+    let known = entries.iter().position(has_name).map(|place| entries.remove(place));
+    let mut entry = entry.clone();
+    match (known.filter(|_| if_exists == IfExists::Refuse), &mut entry) {
+        (Some(Entry::Index(known)), Entry::Index(new)) if known.words == new.words => {
+            new.aliases.extend(known.aliases);
+        }
+        (Some(known), new) if known != *new => return Ok(Added::NameIsTaken),
+        _ => {}
+    }
+    if entries.iter().any(|other| share_a_name(other, &entry)) {
+        return Ok(Added::NameIsTaken);
+    }
+    entries.push(entry);
+    if entries.iter().map(Entry::size).sum::<usize>() > MAX_BYTES {
+        return Err(Failure::new(Exit::Input, "the functions and indexes exceed 256 MiB"));
+    }
+    store.set(FUNCTIONS, catalog::encode(&entries))?;
+    Ok(Added::Yes)
+}
+
+fn share_a_name(one: &Entry, other: &Entry) -> bool {
+    let (Entry::Index(one), Entry::Index(other)) = (one, other) else { return false };
+    one.names().any(|name| other.name == *name || other.aliases.contains(name))
+}

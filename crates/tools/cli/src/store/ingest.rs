@@ -1,0 +1,213 @@
+//! Writes batches to a store without waiting for each of them.
+
+use std::sync::mpsc::{self, Receiver, Sender};
+
+use aryavarth::{Effect, Keyspace, WriteBatch};
+use aryavarth_topology::{Database, ELEMENTS};
+use aryavarth_types::catalog::{Entry, IfExists};
+use aryavarth_types::types;
+
+use super::Directory;
+use super::catalog::{self, Added};
+use super::division::{Root, divide};
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+use crate::formats::Operation;
+use crate::remote::{ClusterIngest, RemoteIngest};
+
+/// Maximum number of batches in flight in a directory. One sync serves many of them.
+const DIRECTORY_WINDOW: usize = 64;
+/// Maximum number of batches in flight to a server, to hide the network latency.
+const SERVER_WINDOW: usize = 4;
+
+/// A batch of writes.
+#[derive(Clone, Debug, Default)]
+pub struct Batch {
+    operations: Vec<Operation>,
+    bytes: u64,
+}
+
+impl Batch {
+    pub fn add(&mut self, operation: Operation) {
+        self.bytes += (operation.key().len() + operation.value().len()) as u64;
+        self.operations.push(operation);
+    }
+
+    pub fn len(&self) -> usize {
+        self.operations.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.operations.is_empty()
+    }
+
+    /// Length of keys and values, in bytes.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub fn operations(&self) -> &[Operation] {
+        &self.operations
+    }
+
+    /// The batch for the engine. Writes the elements of large collections before it.
+    fn into_write_batch(self, directory: &Directory) -> aryavarth::Result<WriteBatch> {
+        let mut batch = WriteBatch::new();
+        for operation in self.operations {
+            let (key, value, tag, expires_at) = match operation {
+                Operation::Remove { key } => {
+                    batch.remove(key);
+                    continue;
+                }
+                Operation::Set { key, value, tag, expires_at } => (key, value, tag, expires_at),
+            };
+            // The server does not know keyspaces that the user has named.
+            let root = match directory.is_named {
+                true => None,
+                false => divide(&directory.store, &directory.keyspace, (&key, &value, tag))?,
+            };
+            let (value, tag) = match root {
+                None => (value, tag),
+                Some(Root { tag, bytes, owner: (element, owner) }) => {
+                    batch.in_keyspace(ELEMENTS.number).set(element, owner);
+                    batch.in_keyspace(directory.keyspace.number());
+                    (bytes, tag)
+                }
+            };
+            let (value, expires_at) = types::record(tag, value, expires_at);
+            batch.push(&key, Effect::Set { value: &value, tag, expires_at });
+        }
+        Ok(batch)
+    }
+}
+
+/// The result of a batch.
+pub struct Outcome {
+    /// Number of records.
+    pub records: u64,
+    /// Length of keys and values, in bytes.
+    pub bytes: u64,
+    /// The records that a server refused, in their order, although it stored the others.
+    pub result: Result<Vec<Refused>>,
+}
+
+/// A record that a server refused.
+#[derive(Debug)]
+pub struct Refused {
+    /// Number of records before it in its batch.
+    pub before: u64,
+    /// Whether its key or value is the reason, so that the server accepts other records.
+    pub is_unfit: bool,
+    /// Names the key and the reason.
+    pub failure: Failure,
+}
+
+/// A store that accepts batches. It stores them in the order of submission.
+pub enum Ingest {
+    Directory(DirectoryIngest),
+    Server(Box<RemoteIngest>),
+    Cluster(Box<ClusterIngest>),
+}
+
+pub struct DirectoryIngest {
+    /// With the keyspace of the selected database.
+    directory: Directory,
+    outcomes: (Sender<Outcome>, Receiver<Outcome>),
+}
+
+impl Ingest {
+    pub fn into_directory(directory: Directory) -> Ingest {
+        Ingest::Directory(DirectoryIngest { directory, outcomes: mpsc::channel() })
+    }
+
+    /// Maximum number of batches in flight.
+    pub fn window(&self) -> usize {
+        match self {
+            Ingest::Directory(_) => DIRECTORY_WINDOW,
+            Ingest::Server(_) => SERVER_WINDOW,
+            Ingest::Cluster(_) => 1,
+        }
+    }
+
+    /// Writes to another database from now on. No batch may be in flight. In a directory, it is the
+    /// keyspace that a server has for it.
+    pub fn select(&mut self, database: u64) -> Result<()> {
+        match self {
+            Ingest::Server(server) => server.select(database),
+            Ingest::Cluster(cluster) => cluster.select(database),
+            Ingest::Directory(DirectoryIngest { directory, .. }) => {
+                let database = u16::try_from(database).map(Database).map_err(|_| {
+                    let text = format!("database {database}: the highest possible one is 65535");
+                    Failure::new(Exit::Input, text)
+                })?;
+                if directory.is_named {
+                    let text = "several databases cannot be copied into one keyspace: choose one with --db";
+                    return Err(Failure::new(Exit::Usage, text));
+                }
+                let (number, name) = (database.keyspace_number(), database.keyspace_name());
+                let keyspace =
+                    directory.store.numbered_keyspace(number, &name, Keyspace::hashed())?;
+                directory.keyspace = keyspace;
+                Ok(())
+            }
+        }
+    }
+
+    /// Adds an entry of the catalog. No batch may be in flight. Only a server checks it: it ignores
+    /// entries in its directory that cannot be loaded.
+    pub fn add_entry(&mut self, entry: &Entry, if_exists: IfExists) -> Result<Added> {
+        match self {
+            Ingest::Directory(ingest) => catalog::add(&ingest.directory.store, entry, if_exists),
+            Ingest::Server(server) => server.add_entry(entry, if_exists),
+            Ingest::Cluster(cluster) => cluster.add_entry(entry, if_exists),
+        }
+    }
+
+    /// Submits a batch.
+    pub fn submit(&mut self, batch: Batch) {
+        match self {
+            Ingest::Server(server) => server.submit(batch),
+            Ingest::Cluster(cluster) => cluster.submit(batch),
+            Ingest::Directory(DirectoryIngest { directory, outcomes }) => {
+                let (records, bytes) = (batch.len() as u64, batch.bytes());
+                let outcomes = outcomes.0.clone();
+                let done = move |result: aryavarth::Result<_>| {
+                    let result = result.map(|_| Vec::new()).map_err(Into::into);
+                    // The receiver exists until all results have arrived.
+                    let _ = outcomes.send(Outcome { records, bytes, result });
+                };
+                match batch.into_write_batch(directory) {
+                    Ok(batch) => directory.keyspace.submit(&batch, done),
+                    Err(error) => done(Err(error)),
+                }
+            }
+        }
+    }
+
+    /// The result of a batch if one is finished, without waiting.
+    pub fn poll(&mut self) -> Option<Outcome> {
+        match self {
+            Ingest::Directory(directory) => directory.outcomes.1.try_recv().ok(),
+            Ingest::Server(_) | Ingest::Cluster(_) => None,
+        }
+    }
+
+    /// Waits for the next result. At least one batch must be in flight.
+    pub fn wait(&mut self) -> Outcome {
+        match self {
+            Ingest::Directory(directory) => {
+                directory.outcomes.1.recv().expect("a sender is held right here")
+            }
+            Ingest::Server(server) => server.wait().expect("a batch is under way"),
+            Ingest::Cluster(cluster) => cluster.wait().expect("a batch is under way"),
+        }
+    }
+
+    /// Closes the store. Fails if the writes cannot be synced.
+    pub fn close(self) -> Result<()> {
+        match self {
+            Ingest::Directory(ingest) => Ok(ingest.directory.store.close()?),
+            Ingest::Server(_) | Ingest::Cluster(_) => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Large collections in a directory that a server has used.
+//!
+//! ```text
+//!  key ─▶ root ─▶ elements, in the keyspace `elements` ─▶ one packed value
+//! ```
+//!
+//! So commands show large collections like small ones. See [`aryavarth_types::elements`].
+
+use std::io::{self, ErrorKind};
+
+use aryavarth::limits::MAX_VALUE_LENGTH;
+use aryavarth::{Error, KvStore};
+use aryavarth_topology::ELEMENTS;
+use aryavarth_types::dump::{Reader, elements_of};
+use aryavarth_types::elements::CollectionId;
+use aryavarth_types::types::ValueType;
+
+use super::{Detail, Record};
+use crate::exit::Exit;
+use crate::failure::{Failure, Result};
+use crate::spelling::named;
+
+pub struct LargeCollections {
+    /// `None` if no server has used the store.
+    store: Option<KvStore>,
+}
+
+/// A callback for elements that cannot be read. If it returns no error, the collection is read without
+/// the element.
+pub type OnUnreadable<'u> = dyn FnMut(Error) -> Result<()> + 'u;
+
+/// Fails at the first element that cannot be read.
+pub fn refuse(error: Error) -> Result<()> {
+    Err(error.into())
+}
+
+impl LargeCollections {
+    pub fn of(store: &KvStore) -> Result<LargeCollections> {
+        Ok(LargeCollections { store: elements_of(store)?.map(|_| store.clone()) })
+    }
+
+    /// Whether the keyspace with this name contains the elements.
+    pub fn are_in(&self, keyspace: &str) -> bool {
+        self.store.is_some() && keyspace == ELEMENTS.name
+    }
+
+    /// Replaces the root of a large collection by the whole collection, or by nothing if `detail`
+    /// does not have values. `None` if the collection has no elements, so that the key does not
+    /// exist for clients of a server. All other records remain as they are.
+    pub fn resolve(
+        &self,
+        record: Record,
+        detail: Detail,
+        on_unreadable: &mut OnUnreadable<'_>,
+    ) -> Result<Option<Record>> {
+        let (Some(store), Some(_), Some(value_type)) = (
+            &self.store,
+            CollectionId::of_record(record.tag, &record.value),
+            ValueType::of(record.tag, &record.value),
+        ) else {
+            return Ok(Some(record));
+        };
+        let tag = value_type.tag();
+        if !detail.has_values() {
+            return Ok(Some(Record { value: value_type.prefix(), tag, ..record }));
+        }
+        let reader = Reader::new(store)?.salvaging();
+        let packed = reader.pack(record.tag, &record.value, MAX_VALUE_LENGTH);
+        let unreadable = reader.take_unreadable().into_iter().try_for_each(on_unreadable);
+        let packed = unreadable.and(packed.map_err(dump_failure));
+        let packed = packed.map_err(|failure| failure.prefixed(&named(&record.key)))?;
+        Ok(packed.map(|value| Record { value, tag, ..record }))
+    }
+}
+
+/// The failure for an error of a [`Reader`].
+pub fn dump_failure(error: io::Error) -> Failure {
+    match error.downcast::<Error>() {
+        Ok(error) => error.into(),
+        Err(error) if error.kind() == ErrorKind::FileTooLarge => {
+            let advice = "`export FILE.rdb` and `backup` write values of any length";
+            Failure::new(Exit::Input, error.to_string()).hinted(Exit::Input, advice)
+        }
+        Err(error) => Failure::new(Exit::Corrupt, error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth::Keyspace;
+
+    use super::*;
+
+    #[test]
+    fn an_application_may_have_a_keyspace_of_this_name() {
+        let store = KvStore::in_memory().unwrap();
+        store.keyspace(ELEMENTS.name, Keyspace::ordered()).unwrap();
+        let all = LargeCollections::of(&store).unwrap();
+        assert!(!all.are_in(ELEMENTS.name));
+    }
+}

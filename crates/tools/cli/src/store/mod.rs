@@ -1,0 +1,257 @@
+//! The store of a command: a directory or a server.
+//!
+//! Commands use a [`Store`] and do not depend on its kind. Operations that only one of them
+//! supports are called on that variant.
+
+mod catalog;
+mod directory;
+mod division;
+mod ingest;
+mod large_collections;
+mod span;
+
+use std::time::Duration;
+
+use aryavarth::{
+    Entry, Keyspace, KvStore, SetOptions, SetOutcome, UnixMillis, ValueTag, WriteBatch,
+};
+use aryavarth_topology::reserved::{FUNCTIONS, is_reserved};
+use aryavarth_types::types;
+
+pub use catalog::{Added, catalog_entries, check_index};
+pub use directory::{
+    Directory, interrupt_changes, no_keyspace, refuse_half_replaced, saved_topology,
+};
+pub use ingest::{Batch, Ingest, Outcome, Refused};
+use large_collections::refuse;
+pub use large_collections::{LargeCollections, dump_failure};
+pub use span::{Direction, Span};
+
+use crate::failure::Result;
+use crate::remote::RemoteStore;
+
+/// A key with its value and metadata.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    pub key: Vec<u8>,
+    /// If it was not requested, it may be only the byte that names its type, or empty.
+    pub value: Vec<u8>,
+    /// The number of the value's type.
+    pub tag: ValueTag,
+    /// `None` from a server.
+    pub version: Option<u64>,
+    /// `None` if the key does not expire, or if it was not requested.
+    pub expires_at: Option<UnixMillis>,
+}
+
+impl Record {
+    /// A string of a server.
+    pub fn string(key: Vec<u8>, value: Vec<u8>, expires_at: Option<UnixMillis>) -> Record {
+        Record { key, value, tag: ValueTag::PLAIN, version: None, expires_at }
+    }
+}
+
+impl From<Entry> for Record {
+    fn from(entry: Entry) -> Record {
+        let Entry { key, value, tag, version, expires_at } = entry;
+        let expires_at = types::key_deadline(tag, &value, expires_at);
+        Record { key, value, tag, version: Some(version.0), expires_at }
+    }
+}
+
+/// The parts of a record to read, besides its key. A directory always returns all of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Detail {
+    Key,
+    Expiry,
+    Value,
+    Everything,
+}
+
+impl Detail {
+    pub fn has_values(self) -> bool {
+        matches!(self, Detail::Value | Detail::Everything)
+    }
+
+    pub fn has_expiry(self) -> bool {
+        matches!(self, Detail::Expiry | Detail::Everything)
+    }
+}
+
+/// Whether an iteration continues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flow {
+    Continue,
+    Stop,
+}
+
+/// Selects records to list.
+#[derive(Clone, Copy, Debug)]
+pub struct Query<'a> {
+    /// The prefix of their keys.
+    pub prefix: &'a [u8],
+    pub span: Span<'a>,
+    /// The parts to read.
+    pub detail: Detail,
+}
+
+/// The condition of a `set`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    Always,
+    IfAbsent,
+    IfPresent,
+}
+
+/// The options of a `set`.
+#[derive(Clone, Copy, Debug)]
+pub struct Terms {
+    pub condition: Condition,
+    /// The time to live. `None` if the key does not expire.
+    pub ttl: Option<Duration>,
+}
+
+/// The result of a `set`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SetResult {
+    Written,
+    /// The condition was not met.
+    Declined,
+}
+
+/// An open store.
+pub enum Store {
+    /// In a directory. No other process can use it until it is closed.
+    Directory(Box<Directory>),
+    Server(Box<RemoteStore>),
+}
+
+impl Store {
+    pub fn entry(&mut self, key: &[u8], detail: Detail) -> Result<Option<Record>> {
+        match self {
+            Store::Directory(directory) => {
+                let Some(entry) = directory.keyspace.get_entry(key)? else { return Ok(None) };
+                directory.large_collections.resolve(entry.into(), detail, &mut refuse)
+            }
+            Store::Server(server) => server.entry(key, detail),
+        }
+    }
+
+    pub fn set(&mut self, key: &[u8], value: &[u8], terms: Terms) -> Result<SetResult> {
+        match self {
+            Store::Directory(directory) => {
+                let outcome = directory.keyspace.set_with(key, value, terms.options())?;
+                Ok(match outcome {
+                    SetOutcome::Written(_) => SetResult::Written,
+                    SetOutcome::Declined(_) => SetResult::Declined,
+                })
+            }
+            Store::Server(server) => server.set(key, value, terms),
+        }
+    }
+
+    /// Removes keys atomically, and returns which of them existed.
+    pub fn remove(&mut self, keys: &[Vec<u8>]) -> Result<Vec<bool>> {
+        match self {
+            Store::Directory(directory) => remove(&directory.keyspace, keys),
+            Store::Server(server) => server.remove(keys),
+        }
+    }
+
+    /// The number of keys in `span`, or of those that begin with `prefix`.
+    pub fn count(&mut self, prefix: Option<&[u8]>, span: Span<'_>) -> Result<u64> {
+        match (self, prefix) {
+            (Store::Server(server), prefix) => {
+                span.refuse_for_server()?;
+                server.count(prefix)
+            }
+            (Store::Directory(directory), None) if !span.is_whole() => {
+                directory.store.sweep_expired()?;
+                Ok(directory.keyspace.count(span.bounds())?)
+            }
+            (Store::Directory(directory), None) if !is_of_cluster(&directory.store) => {
+                directory.store.sweep_expired()?;
+                let functions = directory.keyspace.contains(FUNCTIONS)?;
+                Ok(directory.keyspace.len() - u64::from(functions))
+            }
+            (Store::Directory(directory), prefix) => {
+                let count = |n, entry: aryavarth::Result<Entry>| {
+                    entry.map(|entry| n + u64::from(!is_reserved(&entry.key)))
+                };
+                Ok(directory.keyspace.iter_prefix(prefix.unwrap_or_default()).try_fold(0, count)?)
+            }
+        }
+    }
+
+    /// Calls `each` once for every record of the query, in order if the keyspace is ordered. If
+    /// values are requested from a server, those of unknown types are skipped. Returns the number of
+    /// skipped keys.
+    pub fn list(
+        &mut self,
+        query: &Query<'_>,
+        each: &mut dyn FnMut(Record) -> Result<Flow>,
+    ) -> Result<u64> {
+        match self {
+            Store::Directory(directory) => {
+                for entry in query.span.entries(&directory.keyspace, query.prefix) {
+                    let entry = entry?;
+                    if is_reserved(&entry.key) {
+                        continue;
+                    }
+                    let all = &directory.large_collections;
+                    let record = all.resolve(entry.into(), query.detail, &mut refuse)?;
+                    if let Some(record) = record
+                        && each(record)? == Flow::Stop
+                    {
+                        break;
+                    }
+                }
+                Ok(0)
+            }
+            Store::Server(server) => {
+                query.span.refuse_for_server()?;
+                server.list(query, each)
+            }
+        }
+    }
+
+    pub fn close(self) -> Result<()> {
+        match self {
+            Store::Directory(directory) => Ok(directory.store.close()?),
+            Store::Server(_) => Ok(()),
+        }
+    }
+}
+
+/// Whether the store belongs to a node of a cluster. Writes to it would not be replicated.
+pub fn is_of_cluster(store: &KvStore) -> bool {
+    !store.replicated_shards().is_empty()
+}
+
+impl Terms {
+    fn options(self) -> SetOptions<'static> {
+        let options = match self.condition {
+            Condition::Always => SetOptions::new(),
+            Condition::IfAbsent => SetOptions::new().only_if_absent(),
+            Condition::IfPresent => SetOptions::new().only_if_present(),
+        };
+        self.ttl.map_or(options, |ttl| options.expire_in(ttl))
+    }
+}
+
+fn remove(keyspace: &Keyspace, keys: &[Vec<u8>]) -> Result<Vec<bool>> {
+    let mut batch = WriteBatch::new();
+    let mut found = Vec::with_capacity(keys.len());
+    for key in keys {
+        // No other process can change the key in between.
+        let there = keyspace.contains(key)?;
+        if there {
+            batch.remove(&key[..]);
+        }
+        found.push(there);
+    }
+    if !batch.is_empty() {
+        keyspace.write(&batch)?;
+    }
+    Ok(found)
+}

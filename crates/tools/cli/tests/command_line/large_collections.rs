@@ -1,0 +1,131 @@
+//! Collections that a server has stored element by element, and a string in chunks.
+
+use std::path::Path;
+
+use aryavarth::{Effect, Keyspace, KeyspaceNumber, KvStore, WriteBatch};
+use aryavarth_testkit::{Connection, Reply};
+use aryavarth_topology::{ELEMENTS, Slot};
+use aryavarth_types::elements::{CollectionId, Part, name_suffix, owner, position_suffix};
+use aryavarth_types::types::ValueType;
+use serde_json::{Value, json};
+
+use crate::Place;
+
+/// Creates a store with the hash `user` and the list `queue`, as a server leaves it.
+pub fn create(directory: &Path) {
+    let store = KvStore::open(directory).unwrap();
+    store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered()).unwrap();
+    let fields = [("name", "john"), ("city", "pune")];
+    let fields = fields.map(|(name, value)| (name_suffix(name.as_bytes()), value));
+    let items =
+        [(1, "a"), (2, "b")].map(|(position, item)| (position_suffix(position).to_vec(), item));
+    write(&store, "user", (ValueType::Hash, Part::Names), &fields);
+    write(&store, "queue", (ValueType::List, Part::Items), &items);
+    store.close().unwrap();
+}
+
+fn write(
+    store: &KvStore,
+    key: &str,
+    (value_type, part): (ValueType, Part),
+    elements: &[(Vec<u8>, &str)],
+) {
+    let id = CollectionId::new(Slot::of(key.as_bytes()), elements.len() as u64);
+    let mut batch = WriteBatch::new();
+    let own = batch.in_keyspace(ELEMENTS.number);
+    own.set(id.key(Part::Owner, &[]), owner(KeyspaceNumber::DEFAULT, key.as_bytes()));
+    for (suffix, value) in elements {
+        own.set(id.key(part, suffix), value);
+    }
+    let (root, tag) = (id.root(), value_type.root_tag());
+    let root = Effect::Set { value: &root, tag, expires_at: None };
+    batch.in_keyspace(KeyspaceNumber::DEFAULT).push(key.as_bytes(), root);
+    store.write(&batch).unwrap();
+}
+
+fn call(connection: &mut Connection, request: &str) -> String {
+    let words: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
+    match connection.call(&words) {
+        Reply::Simple(text) => format!("+{text}"),
+        Reply::Integer(number) => format!(":{number}"),
+        other => panic!("{request}: {other:?}"),
+    }
+}
+
+/// The lines of an export by key. The members of sets are in no order.
+fn records(bytes: &[u8]) -> Vec<Value> {
+    let lines = std::str::from_utf8(bytes).unwrap().lines();
+    let mut records: Vec<Value> = lines.map(|line| serde_json::from_str(line).unwrap()).collect();
+    for record in records.iter_mut().filter(|record| record["type"] == "set") {
+        record["value"].as_array_mut().unwrap().sort_by_key(Value::to_string);
+    }
+    records.sort_by_key(|record| record["key"].to_string());
+    records
+}
+
+#[test]
+fn verify_finds_a_collection_that_contradicts_itself() {
+    let place = Place::new();
+    let store = KvStore::open(place.store()).unwrap();
+    store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered()).unwrap();
+    // The member is missing in the index of scores.
+    write(&store, "ranks", (ValueType::SortedSet, Part::Names), &[(name_suffix(b"a"), "12345678")]);
+    store.close().unwrap();
+    let verified = place.run(&["verify"]).failure();
+    let text = String::from_utf8_lossy(&verified.get_output().stdout);
+    let line = "ranks\" in keyspace default: its members and its index of scores differ\n";
+    assert!(text.contains(line) && text.ends_with("corrupt\n"), "{text}");
+}
+
+#[test]
+fn collections_of_a_server_are_whole() {
+    let (place, long) = (Place::new(), "x".repeat(100));
+    let server = place.serve(&[]);
+    let mut connection = server.client();
+    for number in 0..100 {
+        call(&mut connection, &format!("HSET hash field{number} {long}"));
+        call(&mut connection, &format!("RPUSH list {number} {long}"));
+        call(&mut connection, &format!("SADD set {number}{long}"));
+        call(&mut connection, &format!("ZADD zset {number} {number}{long}"));
+    }
+    let text = "y".repeat(100_000);
+    assert_eq!(call(&mut connection, &format!("SETRANGE string 0 {text}")), ":100000");
+    assert_eq!(call(&mut connection, "EXPIREAT hash 4102444800"), ":1");
+    drop(connection);
+    assert_eq!(server.terminate(), Some(0));
+
+    let elements: u64 = place.text(&["--keyspace", "elements", "count"]).trim().parse().unwrap();
+    assert!(elements >= 100, "the server has stored large collections as one record");
+    assert_eq!(place.text(&["count"]), "5\n");
+    assert!(place.text(&["verify"]).ends_with("all intact\n"));
+    assert_eq!(place.json(&["stats"])["keys"], 5);
+    assert_eq!(place.text(&["get", "string"]), format!("{text}\n"));
+    assert!(!place.text(&["keyspaces"]).contains("elements"));
+    let hash = place.json(&["get", "hash"]);
+    assert_eq!(hash["type"], "hash");
+    // The clock of the store may differ a little from the time of day.
+    assert!(hash["expires_at"].as_u64().unwrap().abs_diff(4_102_444_800_000) < 60_000);
+    assert_eq!(hash["value"].as_object().unwrap().len(), 100);
+    assert_eq!(hash["value"]["field7"], long);
+    let list = place.json(&["get", "list"])["value"].clone();
+    assert_eq!((list.as_array().unwrap().len(), &list[198]), (200, &json!("99")));
+    let log = place.text(&["log"]);
+    assert!(!log.contains("base64") && log.contains(&format!("[\"99{long}\",99]")));
+
+    // The file has everything. The import divides the collections again.
+    assert_eq!(place.text(&["export", "all.jsonl"]), "exported 5 records\n");
+    let all = place.read("all.jsonl");
+    let other = Place::new();
+    other.write("all.jsonl", &all);
+    assert_eq!(other.text(&["import", "all.jsonl"]), "imported 5 records\n");
+    assert_eq!(records(other.text(&["export", "-"]).as_bytes()), records(&all));
+    let server = other.serve(&[]);
+    let mut connection = server.client();
+    assert_eq!(call(&mut connection, "HSET hash more 1"), ":1");
+    assert_eq!(call(&mut connection, "HLEN hash"), ":101");
+    drop(connection);
+    assert_eq!(server.terminate(), Some(0));
+    // The blocks of 601 fields, items and members, and an owner for each collection.
+    assert_eq!(other.text(&["--keyspace", "elements", "count"]), "174\n");
+    assert_eq!(other.json(&["get", "hash"])["value"]["more"], "1");
+}

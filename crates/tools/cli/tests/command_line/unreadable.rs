@@ -1,0 +1,211 @@
+//! One invalid key is named, fails each copy, and does not make the other keys unreachable.
+
+use aryavarth::{Effect, KvStore, WriteBatch};
+use aryavarth_backup::{Archive, Copied, Directory, OneOff, Slots};
+use aryavarth_resp::{Command, cmd};
+use aryavarth_testkit::{Connection, Reply};
+use aryavarth_topology::{Position, sealed};
+use aryavarth_types::listpack::{self, Item};
+use aryavarth_types::rdb;
+use aryavarth_types::types::{self, ValueType};
+use predicates::Predicate;
+use predicates::prelude::PredicateBooleanExt as _;
+use predicates::str::contains;
+
+use crate::Place;
+use crate::ways_out::{at, run, serve_with, shown};
+
+const SKIP: &str = "--skip-unreadable";
+
+/// Returns the stored form of a stream whose only entry, 5-0, has no fields.
+fn stream_without_fields() -> Vec<u8> {
+    let numbers = |numbers: &[u64]| numbers.iter().flat_map(|it| it.to_le_bytes()).collect();
+    let mut block = listpack::empty();
+    listpack::append(&mut block, [1, 0, 0, 0, 2, 0, 0, 3].map(Item::Integer));
+    [numbers(&[5, 0, 0, 0, 1]), listpack::EMPTY.to_vec(), numbers(&[5, 0]), block].concat()
+}
+
+/// Returns that stream as an earlier release has written it to backups and RDB files.
+fn invalid_payload() -> Vec<u8> {
+    rdb::encode(&types::unpack(ValueType::Stream.tag(), &stream_without_fields()).unwrap())
+}
+
+/// Writes a value in its stored form without validating it.
+pub fn plant(place: &Place, key: &[u8], value_type: ValueType, value: &[u8]) {
+    let store = KvStore::open(place.store()).unwrap();
+    let mut batch = WriteBatch::new();
+    batch.push(key, Effect::Set { value, tag: value_type.tag(), expires_at: None });
+    store.write(&batch).unwrap();
+    store.close().unwrap();
+}
+
+/// Returns a store with the keys `a`, `bad` and `z`, as an earlier release could have left it.
+fn store_with_invalid_key() -> Place {
+    let place = Place::new();
+    place.text(&["set", "a", "1"]);
+    plant(&place, b"bad", ValueType::Stream, &stream_without_fields());
+    place.text(&["set", "z", "2"]);
+    place
+}
+
+/// Writes the backup `copy` with these commands for database 0. The word `BAD` is an invalid payload.
+fn write_backup(place: &Place, lines: &[&str]) {
+    std::fs::create_dir(place.path("copy")).unwrap();
+    let backup = OneOff::begin(&Archive::new(Directory(place.path("copy")))).unwrap();
+    let mut pieces = backup.shard(1, 1);
+    for line in lines {
+        let word = |word: &str| if word == "BAD" { invalid_payload() } else { word.into() };
+        let command = line.split(' ').map(word).fold(Command::default(), Command::arg);
+        pieces.add(0, command.packed()).unwrap();
+    }
+    let settings = String::new();
+    let copied = Copied { position: Position::ZERO, time: 1, slots: Slots::ALL, settings };
+    pieces.complete(copied).unwrap();
+    backup.seal().unwrap();
+}
+
+fn names_key_and_option() -> impl Predicate<str> {
+    contains("key \"bad\"").and(contains(SKIP))
+}
+
+fn keys(client: &mut Connection) -> String {
+    let all = shown(&run(client, "KEYS *"));
+    let mut all: Vec<&str> = all.split(',').collect();
+    all.sort_unstable();
+    all.join(" ")
+}
+
+#[test]
+fn an_invalid_value_is_refused_in_each_format() {
+    let place = Place::new();
+    let (_server, mut client, _) = serve_with(&place, &[]);
+    let stored = sealed::seal_value(b"k", &stream_without_fields(), ValueType::Stream.tag());
+    for payload in [stored, invalid_payload()] {
+        let restore = cmd("RESTORE").arg("k").number(0).arg(payload).packed();
+        assert!(client.exchange(&restore, 1) == [Reply::Error("ERR Bad data format".to_owned())]);
+    }
+    let offline = Place::new();
+    offline.write("h.jsonl", r#"{"cmd":"Set","key":"bad","type":"hash","value_base64":"AP8="}"#);
+    offline.run(&["import", "h.jsonl"]).code(9).stderr(names_key_and_option());
+}
+
+#[test]
+fn a_stored_invalid_key_fails_each_copy_until_it_is_deleted() {
+    let place = store_with_invalid_key();
+    place.run(&["backup", "copy"]).code(9).stderr(contains("key \"bad\""));
+    for file in ["all.jsonl", "all.rdb"] {
+        place.run(&["export", file]).code(9).stderr(names_key_and_option());
+        assert!(!place.path(file).exists());
+        place.run(&["export", file, SKIP]).success().stderr(contains("key \"bad\""));
+        assert_eq!(
+            Place::new().json(&["import", place.path(file).to_str().unwrap()])["records"],
+            2
+        );
+    }
+    let (_server, mut client, port) = serve_with(&place, &[]);
+    assert!(format!("{:?}", client.ask(&["SAVE"])).contains("has no fields"));
+    assert!(!place.path("store/dump.rdb").exists());
+    at(port, &place, &["backup", "copy"]).code(14).stderr(contains("key \"bad\""));
+    at(port, &place, &["export", "live.jsonl"]).code(9).stderr(names_key_and_option());
+    assert_eq!(shown(&run(&mut client, "DEL bad")), ":1");
+    assert_eq!(shown(&run(&mut client, "SAVE")), "+OK");
+    at(port, &place, &["backup", "copy"]).success();
+}
+
+#[test]
+fn a_restore_names_an_invalid_key_and_can_leave_it_out() {
+    let place = Place::new();
+    // The first command of `half` succeeds, but a part of a value is never restored.
+    let lines =
+        ["SET a 1", "RESTORE bad 0 BAD", "XADD half 2-0 f v", "XADD half 1-0 f v", "SET z 2"];
+    write_backup(&place, &lines);
+    place.run(&["restore", "copy"]).code(9).stderr(names_key_and_option());
+    let warnings = || contains("key \"bad\"").and(contains("key \"half\""));
+    let restored = place.run(&["restore", "copy", SKIP]).success().stderr(warnings());
+    restored.stdout(contains("restored 2 keys").and(contains("skipped 2 unreadable keys")));
+    let (_server, mut client, port) = serve_with(&place, &[]);
+    assert_eq!(keys(&mut client), "a z");
+    run(&mut client, "RENAME a old");
+    at(port, &place, &["restore", "copy", "--replace"]).code(9).stderr(names_key_and_option());
+    assert_eq!(keys(&mut client), "old z");
+    at(port, &place, &["restore", "copy", "--replace", SKIP]).success().stderr(warnings());
+    assert_eq!(keys(&mut client), "a z");
+    let files = store_with_invalid_key();
+    let store = files.store();
+    let restore = ["restore", store.to_str().unwrap(), "--replace", SKIP];
+    at(port, &place, &restore[..3]).code(9).stderr(names_key_and_option());
+    at(port, &place, &restore).success().stderr(contains("key \"bad\""));
+}
+
+/// The log of a continuous backup has such commands.
+#[test]
+fn a_restore_follows_a_skipped_key_through_later_commands() {
+    let place = Place::new();
+    let lines = [
+        "RESTORE rewritten 0 BAD",
+        "DEL rewritten",
+        "XADD rewritten 1-0 f v",
+        "RESTORE bad 0 BAD",
+        "XADD bad 6-0 f v",
+        "RENAME bad renamed",
+        "RPUSH bad healthy",
+        "SET twin healthy",
+        "COPY renamed twin DB 2 REPLACE",
+        "RESTORE moved 0 BAD",
+        "XADD moved 6-0 f v",
+        "MOVE moved 2",
+        "SWAPDB 0 1",
+        "SET renamed other",
+    ];
+    write_backup(&place, &lines);
+    let warning = contains("key \"renamed\" of database 1").and(contains("rewritten").not());
+    place.run(&["restore", "copy", SKIP]).success().stderr(warning);
+    let (_server, mut client, _) = serve_with(&place, &[]);
+    assert_eq!(keys(&mut client), "renamed");
+    run(&mut client, "SELECT 1");
+    assert_eq!(keys(&mut client), "bad rewritten twin");
+    run(&mut client, "SELECT 2");
+    assert_eq!(keys(&mut client), "");
+}
+
+#[test]
+fn an_import_names_an_invalid_key_and_can_leave_it_out() {
+    let payload = invalid_payload();
+    let (kind, value) = payload[..payload.len() - 10].split_at(1);
+    let rdb = [
+        b"REDIS0010\0\x01a\x011\x02\x05empty\0",
+        kind,
+        b"\x03bad",
+        value,
+        b"\0\x01z\x012\xff",
+        &[0; 8],
+    ];
+    let jsonl = r#"{"cmd":"Set","key":"a","value":"1"}
+        {"cmd":"Set","key":"bad","type":"set","value":["x","x"]}
+        {"cmd":"Set","key":"z","value":"2"}"#;
+    for (file, bytes) in [("all.rdb", rdb.concat()), ("all.jsonl", jsonl.into())] {
+        let place = Place::new();
+        place.write(file, bytes);
+        place.run(&["import", file]).code(9).stderr(names_key_and_option());
+        place.run(&["import", file, SKIP]).success().stderr(contains("key \"bad\""));
+        assert_eq!(place.text(&["list"]), "a\nz\n");
+    }
+}
+
+/// A backup builds large values with ordinary commands, which would refuse these arguments from a client.
+#[test]
+fn large_values_with_extreme_contents_are_restored() {
+    let place = Place::new();
+    let (_server, mut client, port) = serve_with(&place, &[]);
+    let long = vec![b'v'; 600_000];
+    run(&mut client, "XADD s 1-0 f v");
+    run(&mut client, &format!("XSETID s 1-0 ENTRIESADDED {}", i64::MAX));
+    (0..5).for_each(|_| _ = client.call(&[b"XADD", b"s", b"*", b"f", &long]));
+    run(&mut client, "SETBIT bits 30000000 1");
+    let read = |client: &mut Connection| ["DUMP s", "STRLEN bits"].map(|it| run(client, it));
+    let before = read(&mut client);
+    at(port, &place, &["backup", "copy"]).success();
+    run(&mut client, "CONFIG SET proto-max-bulk-len 1mb");
+    at(port, &place, &["restore", "copy", "--replace"]).success();
+    assert!(read(&mut client) == before);
+}

@@ -1,0 +1,177 @@
+//! An operator who replaces a node by a new one while faults occur.
+//!
+//! ```text
+//!  a new machine joins ─▶ `cluster remove`, sent to any node until accepted ─▶ the old node has no replicas
+//!                          or `remove --lost` if it is off                      and is removed, or marked as gone
+//! ```
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use aryavarth::disk::sim::CrashPlan;
+use aryavarth_node::AdminRequest;
+use aryavarth_replication::NodeId;
+use aryavarth_topology::{Node, NodeState, Topology};
+use tokio::time::Instant;
+
+use super::clients::{Directory, Running};
+use super::cluster::{Cluster, LONG, TICK};
+use super::machine::{MachineId, address};
+use super::supervisor::Supervisor;
+use super::trace::Trace;
+
+/// How long one answer may take.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(6);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The replacement of a machine.
+#[derive(Clone)]
+struct Replacement {
+    from: MachineId,
+    to: MachineId,
+    done: Arc<AtomicBool>,
+}
+
+impl Replacement {
+    /// Goes on until it is done, whatever happens meanwhile.
+    async fn run(self, directory: Directory, trace: Trace) {
+        while !self.is_done(&directory) {
+            for machine in directory.machines() {
+                let Some(running) = directory.get(machine) else { continue };
+                // Whatever is refused is asked again.
+                if self.ask(running, &directory).await {
+                    break;
+                }
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        trace.note(format_args!("machine {} is replaced by {}", self.from, self.to));
+        self.done.store(true, Ordering::SeqCst);
+    }
+
+    async fn ask(&self, running: Running, directory: &Directory) -> bool {
+        let Some(known) = directory.newest() else { return false };
+        let mut there = nodes_on(&known, self.from);
+        let Some(from) = there.find(|node| node.state != NodeState::Gone) else { return true };
+        let request = match directory.get(self.from) {
+            Some(_) => AdminRequest::Remove(from.id.0),
+            None => AdminRequest::RemoveLost(from.id.0),
+        };
+        let Running { host, server } = running;
+        let asked = host.spawn(async move { server.request(request).await.is_ok() });
+        matches!(tokio::time::timeout(ANSWER_TIMEOUT, asked).await, Ok(Ok(true)))
+    }
+
+    fn is_done(&self, directory: &Directory) -> bool {
+        let newest = directory.newest();
+        newest.is_some_and(|known| {
+            let is_out =
+                |node: &Node| node.state == NodeState::Gone && holds_places_only(&known, node.id);
+            nodes_on(&known, self.from).all(is_out)
+                && nodes_on(&known, self.to).any(|node| node.state == NodeState::Active)
+        })
+    }
+}
+
+pub struct Operator {
+    /// The highest number of a machine so far.
+    newest: u64,
+    replacing: Vec<Replacement>,
+}
+
+impl Operator {
+    pub fn new(cluster: &Cluster) -> Operator {
+        Operator { newest: cluster.members.len() as u64, replacing: Vec::new() }
+    }
+
+    /// Begins to replace a machine by a new one, unless that is under way.
+    pub async fn replace(&mut self, cluster: &mut Cluster, supervisor: &mut Supervisor) {
+        if self.is_replacing() {
+            return;
+        }
+        let leaves = |id: &MachineId| match cluster.corrupt.contains_key(id) {
+            // A node with a corrupt store may join again by itself.
+            true => !cluster.replaces_itself(),
+            // One that is not in the cluster yet cannot leave it.
+            false => cluster.machines[id].joined().is_some() || !cluster.takes_for_lost(),
+        };
+        let mut members: Vec<MachineId> = cluster.members.iter().copied().filter(leaves).collect();
+        if let Some(corrupt) = members.iter().find(|id| cluster.corrupt.contains_key(id)).copied() {
+            members = vec![corrupt];
+        }
+        if !members.is_empty() {
+            let from = *cluster.random.pick(&members);
+            self.replace_machine(cluster, supervisor, from).await;
+        }
+    }
+
+    pub fn is_replacing(&self) -> bool {
+        !self.replacing.is_empty()
+    }
+
+    /// Begins to replace this machine by a new one.
+    pub async fn replace_machine(
+        &mut self,
+        cluster: &mut Cluster,
+        supervisor: &mut Supervisor,
+        from: MachineId,
+    ) {
+        self.newest += 1;
+        let to = MachineId(self.newest);
+        if let Err(error) = supervisor.add_machine(cluster, to).await {
+            return cluster.trace.violation(format_args!("{error}"));
+        }
+        cluster.members.remove(&from);
+        cluster.members.insert(to);
+        let replacement = Replacement { from, to, done: Arc::default() };
+        tokio::spawn(replacement.clone().run(cluster.directory.clone(), cluster.trace.clone()));
+        self.replacing.push(replacement);
+    }
+
+    /// Turns off machines that were replaced.
+    pub async fn finish_replacements(&mut self, cluster: &mut Cluster) {
+        let done = self.replacing.extract_if(.., |it| it.done.load(Ordering::SeqCst));
+        for Replacement { from: machine, .. } in done.collect::<Vec<_>>() {
+            cluster.crash(machine, CrashPlan::LoseUnsynced).await;
+            cluster.machines.remove(&machine);
+            cluster.corrupt.remove(&machine);
+        }
+    }
+
+    /// Waits until all replacements that have begun are done.
+    pub async fn end_replacements(
+        &mut self,
+        cluster: &mut Cluster,
+        supervisor: &mut Supervisor,
+    ) -> Result<(), String> {
+        let deadline = Instant::now() + LONG;
+        while self.is_replacing() {
+            if Instant::now() > deadline {
+                return Err(format!(
+                    "a node is not replaced though all is well: {}",
+                    cluster.standing()
+                ));
+            }
+            tokio::time::sleep(TICK).await;
+            supervisor.look_after(cluster).await;
+            self.finish_replacements(cluster).await;
+            cluster.check()?;
+        }
+        Ok(())
+    }
+}
+
+/// The nodes that a machine is, or was.
+fn nodes_on(topology: &Topology, machine: MachineId) -> impl Iterator<Item = &Node> {
+    let address = address(machine).to_string();
+    topology.nodes().filter(move |node| node.peer.to_string() == address)
+}
+
+/// Whether a removed node stands only where no other node could take its place.
+pub fn holds_places_only(topology: &Topology, gone: NodeId) -> bool {
+    let active = topology.nodes_in(NodeState::Active);
+    topology.groups_of(gone).filter_map(|shard| topology.replicas(shard)).all(|group| {
+        group.running.is_none() && active.iter().all(|node| group.voters.contains(node))
+    })
+}

@@ -1,0 +1,335 @@
+//! Lists that clients use as queues, and the checks of their order and completeness.
+//!
+//! ```text
+//!  RPUSH q 7:0 7:1 … 7:31     all items of a push, or none
+//!  LPOP q                     7:0: an item comes once, and before those that were pushed after it
+//!  BLPOP q 0.1                the same, or waits for a push
+//!  at the end: LRANGE q 0 -1  all other items, except those that pops without an answer may have taken
+//! ```
+//!
+//! A queue with the items of two pushes is a large list. When it was empty, it begins as a small one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aryavarth::disk::sim::Random;
+use aryavarth_replication::ShardId;
+use aryavarth_testkit::Reply;
+use aryavarth_testkit::linearizability::Request;
+use aryavarth_topology::ShardCount;
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use super::client_protocol::{Command, Refused, command, tag_of};
+use super::clients::{ATTEMPTS, Client, TIMEOUT};
+use super::judge::Judge;
+use super::machine::MachineId;
+
+/// Number of items of a push.
+const ITEMS: u64 = 32;
+/// Length of the text in each item.
+const TEXT_LENGTH: usize = 130;
+
+/// An item: the number of its push, and its place in the push.
+type Item = (u64, u64);
+
+/// All queues of a run. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct Queues(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// The number of the last push.
+    newest: u64,
+    queues: BTreeMap<ShardId, Queue>,
+}
+
+/// The pushes and pops of a queue, as clients saw them. Times are in microseconds.
+#[derive(Debug, Default)]
+struct Queue {
+    /// When a push began, and when it was answered; `None` if it was not.
+    pushed: BTreeMap<u64, (u64, Option<u64>)>,
+    /// When the pop of an item began, and when it was answered.
+    popped: BTreeMap<Item, (u64, u64)>,
+    /// Number of items that pops without an answer may have taken.
+    unanswered: usize,
+    /// Items that came twice.
+    repeated: BTreeSet<Item>,
+}
+
+fn encode((push, place): Item) -> Vec<u8> {
+    format!("{push}:{place} {}", "x".repeat(TEXT_LENGTH)).into_bytes()
+}
+
+fn decode(item: &[u8]) -> Option<Item> {
+    let (item, _) = std::str::from_utf8(item).ok()?.split_once(' ')?;
+    let (push, place) = item.split_once(':')?;
+    Some((push.parse().ok()?, place.parse().ok()?))
+}
+
+impl Queues {
+    fn new_push(&self) -> u64 {
+        let mut state = self.0.lock();
+        state.newest += 1;
+        state.newest
+    }
+
+    fn note(&self, shard: ShardId, change: impl FnOnce(&mut Queue)) {
+        change(self.0.lock().queues.entry(shard).or_default());
+    }
+
+    /// Checks the queue of a shard after the last request.
+    pub async fn judge(&self, judge: &Judge<'_>, shard: ShardId) -> Result<(), String> {
+        let key = key(judge.cluster.environment.sharding.most(), shard);
+        let reads = vec![command(&[b"LLEN", &key]), command(&[b"LRANGE", &key, b"0", b"-1"])];
+        let replies = judge.read_together(shard, reads).await?;
+        let items = match replies.as_slice() {
+            [Reply::Integer(length), Reply::Array(items)]
+                if usize::try_from(*length) == Ok(items.len()) =>
+            {
+                decode_all(items)
+            }
+            _ => None,
+        };
+        let left = items.ok_or_else(|| format!("wrong length or items of a queue: {replies:?}"))?;
+        let state = self.0.lock();
+        let Some(queue) = state.queues.get(&shard) else { return Ok(()) };
+        queue.check(&left).map_err(|why| format!("queue of shard {shard}: {why}"))
+    }
+}
+
+impl Queue {
+    fn check(&self, left: &[Item]) -> Result<(), String> {
+        if let Some(item) = self.repeated.first() {
+            return Err(format!("item {item:?} was popped twice"));
+        }
+        let remaining: BTreeSet<Item> = left.iter().copied().collect();
+        if remaining.len() < left.len() {
+            return Err(format!("an item is in the queue twice: {left:?}"));
+        }
+        if let Some(item) = remaining.iter().find(|item| self.popped.contains_key(*item)) {
+            return Err(format!("item {item:?} was popped, and is still in the queue"));
+        }
+        let seen: BTreeSet<Item> = remaining.iter().chain(self.popped.keys()).copied().collect();
+        if let Some(item) = seen.iter().find(|(push, _)| !self.pushed.contains_key(push)) {
+            return Err(format!("item {item:?} was never pushed"));
+        }
+        let is_there = |push: u64| seen.range((push, 0)..(push + 1, 0)).next().is_some();
+        let is_done =
+            |(push, (_, end)): &(&u64, &(u64, Option<u64>))| end.is_some() || is_there(**push);
+        let pushes = self.pushed.iter().filter(is_done);
+        let missing = pushes.count() * ITEMS as usize - seen.len();
+        if missing > self.unanswered {
+            let unanswered = self.unanswered;
+            return Err(format!(
+                "{missing} items are lost, and pops without an answer took at most {unanswered}"
+            ));
+        }
+        self.check_order(left)
+    }
+
+    /// Checks that items came in the order in which they were pushed. Those that are left count as
+    /// popped in the end, one after the other.
+    fn check_order(&self, left: &[Item]) -> Result<(), String> {
+        let after = |place: usize| u64::MAX - (left.len() - place) as u64;
+        let ends =
+            left.iter().enumerate().map(|(place, item)| (*item, (after(place), after(place))));
+        let popped = self.popped.iter().map(|(item, times)| (*item, *times));
+        let gone: Vec<(Item, (u64, u64))> = popped.chain(ends).collect();
+        for (item, (begun, _)) in &gone {
+            let earlier = gone.iter().filter(|(_, (_, end))| end < begun);
+            for (other, _) in earlier {
+                if self.is_before(*item, *other) {
+                    return Err(format!("item {other:?} was popped before item {item:?}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether an item was certainly pushed before another one.
+    fn is_before(&self, (push, place): Item, (other, other_place): Item) -> bool {
+        if push == other {
+            return place < other_place;
+        }
+        let end = self.pushed.get(&push).and_then(|(_, end)| *end);
+        let begun = self.pushed.get(&other).map(|(begun, _)| *begun);
+        end.zip(begun).is_some_and(|(end, begun)| end < begun)
+    }
+
+    fn note_popped(&mut self, item: Item, times: (u64, u64)) {
+        if self.popped.insert(item, times).is_some() {
+            self.repeated.insert(item);
+        }
+    }
+}
+
+/// A request to a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Action {
+    /// With the number of the push.
+    Push(u64),
+    Pop,
+    /// Waits for an item.
+    AwaitOne(Duration),
+    /// Waits for items, and takes as many as a push has.
+    AwaitMany(Duration),
+}
+
+impl Action {
+    fn any(queues: &Queues, random: &mut Random) -> Action {
+        match random.below(10) {
+            0..2 => Action::Push(queues.new_push()),
+            2..5 => Action::Pop,
+            5..8 => Action::AwaitOne(random.millis(20..=200)),
+            _ => Action::AwaitMany(random.millis(20..=200)),
+        }
+    }
+
+    fn command(self, key: &[u8]) -> Command {
+        let seconds = format!("{:.3}", self.wait().as_secs_f64()).into_bytes();
+        match self {
+            Action::Push(push) => {
+                let items = (0..ITEMS).map(|place| encode((push, place)));
+                [b"RPUSH".to_vec(), key.to_vec()].into_iter().chain(items).collect()
+            }
+            Action::Pop => command(&[b"LPOP", key]),
+            Action::AwaitOne(_) => command(&[b"BLPOP", key, &seconds]),
+            Action::AwaitMany(_) => {
+                let count = ITEMS.to_string();
+                command(&[b"BLMPOP", &seconds, b"1", key, b"LEFT", b"COUNT", count.as_bytes()])
+            }
+        }
+    }
+
+    /// How long the server may wait before it answers.
+    fn wait(self) -> Duration {
+        match self {
+            Action::Push(_) | Action::Pop => Duration::ZERO,
+            Action::AwaitOne(wait) | Action::AwaitMany(wait) => wait,
+        }
+    }
+
+    /// The largest number of items that the request takes.
+    fn most(self) -> usize {
+        match self {
+            Action::Push(_) => 0,
+            Action::Pop | Action::AwaitOne(_) => 1,
+            Action::AwaitMany(_) => ITEMS as usize,
+        }
+    }
+}
+
+fn key(shards: ShardCount, shard: ShardId) -> Vec<u8> {
+    format!("{{{}}}q", tag_of(shards, shard)).into_bytes()
+}
+
+fn decode_all(items: &[Reply]) -> Option<Vec<Item>> {
+    let decode = |item: &Reply| match item {
+        Reply::Bulk(item) => decode(item),
+        _ => None,
+    };
+    items.iter().map(decode).collect()
+}
+
+/// The items in the reply to a pop. Commands that wait also return the key.
+fn popped(reply: &Reply) -> Option<Vec<Item>> {
+    match reply {
+        Reply::Null => Some(Vec::new()),
+        Reply::Array(parts) => match parts.as_slice() {
+            [Reply::Bulk(_), Reply::Array(items)] => decode_all(items),
+            [Reply::Bulk(_), item] => decode_all(std::slice::from_ref(item)),
+            _ => None,
+        },
+        item => decode_all(std::slice::from_ref(item)),
+    }
+}
+
+impl Client {
+    /// Pushes to the queue of a shard, or pops from it. Returns the next machine to ask.
+    pub(super) async fn use_queue(
+        &mut self,
+        shard: ShardId,
+        mut hint: Option<MachineId>,
+    ) -> Option<MachineId> {
+        let action = Action::any(&self.queues, &mut self.random);
+        let words = action.command(&key(self.habits.shards, shard));
+        for _ in 0..ATTEMPTS {
+            let machine = hint.or_else(|| self.directory.any(&mut self.random))?;
+            let begun = self.trace.now();
+            let answer = self.send(machine, std::slice::from_ref(&words), action.wait()).await;
+            let (end, client) = (self.trace.now(), self.number);
+            self.trace
+                .note(format_args!("c{client} m{machine} queue {shard} {action:?}: {answer:?}"));
+            match (answer, action) {
+                (Ok(Reply::Integer(_)), Action::Push(push)) => {
+                    let times = (begun, Some(end));
+                    self.queues.note(shard, |queue| _ = queue.pushed.insert(push, times));
+                    return Some(machine);
+                }
+                (Err(Refused::Unknown), Action::Push(push)) => {
+                    let times = (begun, None);
+                    self.queues.note(shard, |queue| _ = queue.pushed.insert(push, times));
+                    return None;
+                }
+                (Err(Refused::Unknown), _) => {
+                    self.queues.note(shard, |queue| queue.unanswered += action.most());
+                    return None;
+                }
+                (Err(Refused::Elsewhere(leader)), _) => hint = Some(leader),
+                (Err(Refused::NotNow), _) => hint = None,
+                (answer, _) => {
+                    let items = answer.as_ref().ok().and_then(popped);
+                    let Some(items) = items.filter(|items| items.len() <= action.most()) else {
+                        self.trace.violation(format_args!("wrong answer of a queue: {answer:?}"));
+                        return None;
+                    };
+                    self.queues.note(shard, |queue| {
+                        items.iter().for_each(|item| queue.note_popped(*item, (begun, end)));
+                    });
+                    return Some(machine);
+                }
+            }
+            tokio::time::sleep(self.random.millis(1..=60)).await;
+        }
+        hint
+    }
+
+    /// Sends commands to a collection, and returns the reply to the last one. The server may wait
+    /// before it answers.
+    pub(super) async fn send(
+        &mut self,
+        machine: MachineId,
+        commands: &[Command],
+        wait: Duration,
+    ) -> Result<Reply, Refused> {
+        let mut connection = self.connection(machine)?;
+        let asking = connection.decide(Request::Remove, commands);
+        let limit = wait + self.random.millis(TIMEOUT);
+        let answer = timeout(limit, asking).await.unwrap_or(Err(Refused::Unknown));
+        if answer.is_ok() {
+            self.connections.insert(machine, connection);
+        }
+        answer
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth_types::list::{End, List};
+    use aryavarth_types::types::Exchange;
+
+    use super::*;
+
+    #[test]
+    fn a_queue_with_two_pushes_is_a_large_list() {
+        let mut list = List::default();
+        let encodings = [1, 2].map(|push| {
+            let items: Vec<Vec<u8>> = (0..ITEMS).map(|place| encode((push, place))).collect();
+            list.push(End::Right, items.iter().map(Vec::as_slice));
+            list.encoding()
+        });
+        assert_eq!(encodings, ["listpack", "quicklist"]);
+    }
+}

@@ -1,0 +1,89 @@
+//! An entry of a log, as far as the checks need it.
+
+use std::collections::BTreeSet;
+
+use aryavarth::Effect;
+use aryavarth_node::reserved::is_reserved;
+use aryavarth_replication::entry_log::{LoggedEntry, LoggedPayload, NewEntry, Payload};
+use aryavarth_replication::simulation::read_voters;
+use aryavarth_replication::{EntryId, NodeId, ShardId, split};
+use aryavarth_topology::Slot;
+
+use crate::simulation::trace::Fnv;
+
+pub(super) type Voters = Vec<BTreeSet<NodeId>>;
+
+/// The relevant content of an entry.
+#[derive(Clone, Debug)]
+pub struct Seen {
+    pub(super) id: EntryId,
+    pub(super) contents: u64,
+    pub(super) voters: Option<Voters>,
+    /// The last of the slots of keys of clients that it writes.
+    pub(super) last_slot: Option<u16>,
+    /// The shard that it splits off.
+    pub(super) splits_off: Option<ShardId>,
+}
+
+impl Seen {
+    /// An entry that is appended.
+    pub fn new(entry: &NewEntry<'_>) -> Seen {
+        let (contents, voters) = match entry.payload {
+            Payload::NoOp => (Fnv::default(), None),
+            Payload::Effects(batch) => (effects(batch), None),
+            Payload::Config(bytes) => (config(bytes), read_voters(bytes)),
+        };
+        let (last_slot, splits_off) = match entry.payload {
+            Payload::Effects(batch) => (last_slot(batch), splits_off(batch)),
+            _ => (None, None),
+        };
+        Seen { id: entry.id, contents: contents.value(), voters, last_slot, splits_off }
+    }
+
+    pub(super) fn logged(entry: &LoggedEntry) -> Seen {
+        let payload = match &entry.payload {
+            LoggedPayload::NoOp => Payload::NoOp,
+            LoggedPayload::Effects(batch) => Payload::Effects(batch),
+            LoggedPayload::Config(bytes) => Payload::Config(bytes),
+        };
+        Seen::new(&NewEntry { id: entry.id, payload })
+    }
+}
+
+fn keys(batch: &aryavarth::WriteBatch) -> impl Iterator<Item = &[u8]> {
+    batch.operations().map(|operation| operation.key)
+}
+
+fn last_slot(batch: &aryavarth::WriteBatch) -> Option<u16> {
+    let of_clients = keys(batch).filter(|key| !is_reserved(key));
+    of_clients.map(|key| Slot::of(key).number()).max()
+}
+
+/// The shard of which it says with whom it begins.
+fn splits_off(batch: &aryavarth::WriteBatch) -> Option<ShardId> {
+    let is_birth = |key: &&[u8]| split::shard_of(key).is_some_and(|of| *key == split::born_key(of));
+    let into = keys(batch).find(is_birth).and_then(split::shard_of)?;
+    // A repair writes that key in the shard's own log.
+    keys(batch).filter_map(split::shard_of).any(|shard| shard != into).then_some(into)
+}
+
+fn effects(batch: &aryavarth::WriteBatch) -> Fnv {
+    let mut hash = Fnv::default();
+    for operation in batch.operations() {
+        hash.add(operation.key);
+        match operation.effect {
+            Effect::Set { value, .. } => {
+                hash.add(b"=");
+                hash.add(value);
+            }
+            Effect::Remove => hash.add(b"-"),
+        }
+    }
+    hash
+}
+
+pub(super) fn config(bytes: &[u8]) -> Fnv {
+    let mut hash = Fnv::default();
+    hash.add(bytes);
+    hash
+}

@@ -1,0 +1,175 @@
+//! A large cluster in three zones, with clients: it grows from three nodes, loses a zone, and
+//! shrinks to six.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use aryavarth::disk::sim::CrashPlan;
+use aryavarth_node::AdminRequest;
+use aryavarth_replication::Timing;
+use aryavarth_topology::{NodeId, ReplicationFactor, Sharding, wanted};
+use tokio::time::Instant;
+
+use super::cluster::Cluster;
+use super::final_checks::agree;
+use super::machine::{Environment, MachineId, Settings};
+use super::trace::Events;
+use super::world::World;
+
+const ZONES: u64 = 3;
+const LAST_NODES: usize = 6;
+const LOST_AFTER: Duration = Duration::from_secs(10);
+const PHASE_TIMEOUT: Duration = Duration::from_secs(900);
+const INTERVAL: Duration = Duration::from_millis(250);
+/// A cluster is at rest if no replica and no leader has moved for this long.
+const REST: Duration = Duration::from_secs(5);
+
+/// The cluster at rest after an event.
+#[derive(Clone, Debug)]
+pub struct Phase {
+    pub nodes: usize,
+    pub shards: usize,
+    /// Simulated time until the last replica or leader moved.
+    pub took: Duration,
+    pub epoch: u64,
+    /// The most slots that a node holds, divided by the mean.
+    pub held: f64,
+    /// The same for the slots that a node leads.
+    pub led: f64,
+}
+
+impl fmt::Display for Phase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Phase { nodes, shards, took, epoch, held, led } = self;
+        write!(f, "{nodes} nodes, {shards} shards after {took:.0?}, epoch {epoch}; ")?;
+        write!(f, "a node holds {held:.2} and leads {led:.2} times the mean")
+    }
+}
+
+impl World {
+    pub fn large(seed: u64, events: Events) -> World {
+        let mut world = World::new(seed, events);
+        let cluster = &mut world.cluster;
+        let lost_after = LOST_AFTER.as_millis() as u64;
+        let settings = Settings {
+            lost_after,
+            zones: ZONES,
+            segment_size: Some(256 << 10),
+            ..Settings::quiet()
+        };
+        let random = cluster.random.fork();
+        cluster.environment = Environment::new(events, random, Sharding::DEFAULT, settings);
+        cluster.environment.timing = Timing::default();
+        cluster.trace = cluster.environment.trace.clone();
+        cluster.shards = Sharding::DEFAULT.most().shards().collect();
+        cluster.factor = ReplicationFactor::Three;
+        cluster.members.clear();
+        world.collections.random = None;
+        world
+    }
+
+    /// Fails with the first violated guarantee.
+    pub async fn scale(&mut self, nodes: u64, mut report: impl FnMut(Phase)) -> Result<(), String> {
+        report(self.grow_to(ZONES).await?);
+        let clients = self.send_clients();
+        report(self.grow_to(nodes).await?);
+        report(self.lose_zone().await?);
+        report(self.shrink().await?);
+        self.stop_clients(clients).await?;
+        for &range in &self.cluster.shards {
+            self.judge().serve_each(range).await?;
+        }
+        agree(&self.cluster).await?;
+        self.check_history()
+    }
+
+    async fn grow_to(&mut self, nodes: u64) -> Result<Phase, String> {
+        let (begun, first) = (Instant::now(), self.cluster.members.len() as u64 + 1);
+        let new: Vec<MachineId> = (first..=nodes).map(MachineId).collect();
+        self.cluster.members.extend(&new);
+        self.supervisor.join(&mut self.cluster, &new).await?;
+        self.await_rest(begun).await
+    }
+
+    /// The zone of the founder is lost for good.
+    async fn lose_zone(&mut self) -> Result<Phase, String> {
+        let (cluster, begun) = (&mut self.cluster, Instant::now());
+        for id in cluster.members.clone().into_iter().filter(|id| id.0 % ZONES == 1) {
+            cluster.crash(id, CrashPlan::LoseUnsynced).await;
+            cluster.members.remove(&id);
+            cluster.machines.remove(&id);
+        }
+        cluster.await_leaders(cluster.elections()).await?;
+        self.await_rest(begun).await
+    }
+
+    /// The oldest nodes are removed, all at once.
+    async fn shrink(&mut self) -> Result<Phase, String> {
+        let (cluster, begun) = (&mut self.cluster, Instant::now());
+        while cluster.members.len() > LAST_NODES
+            && let Some(id) = cluster.members.pop_first()
+        {
+            let node = cluster.machines[&id].joined().ok_or("a node has ended")?;
+            while let Err(why) = remove(cluster, node).await {
+                if begun.elapsed() > PHASE_TIMEOUT {
+                    return Err(format!("node {node} is not removed: {why}"));
+                }
+                cluster.sleep(INTERVAL).await?;
+            }
+        }
+        let phase = self.await_rest(begun).await?;
+        self.cluster.machines.retain(|_, machine| !machine.is_off());
+        Ok(phase)
+    }
+
+    async fn await_rest(&mut self, begun: Instant) -> Result<Phase, String> {
+        let (mut last, mut since) = (None, Instant::now());
+        while begun.elapsed() < PHASE_TIMEOUT {
+            self.cluster.sleep(INTERVAL).await?;
+            self.cluster.let_time_pass(INTERVAL);
+            self.supervisor.look_after(&mut self.cluster).await;
+            let epoch = self.cluster.directory.newest().map(|topology| topology.epoch());
+            let now = Some((epoch, self.cluster.environment.raft_checker.leaders()));
+            if now != last {
+                (last, since) = (now, Instant::now());
+            } else if since.elapsed() >= REST
+                && let Some(phase) = placed(&self.cluster, since - begun)
+            {
+                return Ok(phase);
+            }
+        }
+        Err(format!("the cluster does not come to rest: {:?}", self.cluster.unfinished()))
+    }
+}
+
+async fn remove(cluster: &Cluster, node: NodeId) -> Result<(), String> {
+    let staying = cluster.members.last().and_then(|id| cluster.directory.get(*id));
+    let running = staying.ok_or("a node has ended")?;
+    let request = async move { running.server.request(AdminRequest::Remove(node.0)).await };
+    let answer = running.host.spawn(request).await.map_err(|error| error.to_string())?;
+    answer.map_err(|error| error.to_string())
+}
+
+/// The figures of a cluster, if all shards are where they should be.
+fn placed(cluster: &Cluster, took: Duration) -> Option<Phase> {
+    let topology = cluster.directory.newest().filter(|_| cluster.unfinished().is_none())?;
+    let (map, wanted) = (topology.shards(), wanted(&topology));
+    let (mut held, mut led) = (BTreeMap::new(), BTreeMap::new());
+    for (shard, group) in topology.groups() {
+        let width = map.width(shard);
+        if group.voters != wanted[&shard] {
+            return None;
+        }
+        let leader = cluster.machines.values().find(|machine| machine.leads_any(&[shard]))?;
+        *led.entry(leader.joined()?).or_default() += width;
+        group.voters.iter().for_each(|node| *held.entry(*node).or_default() += width);
+    }
+    let nodes = cluster.members.len();
+    let ratio = |ranges: BTreeMap<NodeId, u16>| {
+        let most = ranges.values().copied().max().unwrap_or(0);
+        f64::from(most) * nodes as f64 / f64::from(ranges.values().sum::<u16>())
+    };
+    let (shards, epoch) = (map.count(), topology.epoch().0);
+    Some(Phase { nodes, shards, took, epoch, held: ratio(held), led: ratio(led) })
+}

@@ -1,0 +1,288 @@
+//! The supervisor starts nodes, ends faults on schedule, and handles nodes that have stopped.
+//!
+//! ```text
+//!  stops because corruption hides keys ──▶ restarted: it replaces itself
+//!  stops because it was removed ─────────▶ its disk is emptied if the shards do without it, and it joins as a new node
+//!  waits long to be admitted ────────────▶ asks another member
+//!  gone, and no node can take its place ─▶ its disk is emptied if the shards do without it
+//! ```
+//!
+//! A lost node that returns continues with its data, as long as any group may need it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use aryavarth::disk::sim::CrashPlan;
+use aryavarth_node::{NodeError, Start};
+use aryavarth_replication::NodeId;
+use aryavarth_topology::{NodeState, Topology};
+use tokio::time::Instant;
+
+use super::cluster::{Cluster, TICK, TIMEOUT};
+use super::machine::{Machine, MachineId, address};
+use super::operator::holds_places_only;
+use super::recovery::Recovery;
+
+/// How long a machine asks one member to admit it, before it asks another.
+const PERSISTENCE: Duration = Duration::from_secs(3);
+/// How long it takes to start a process again that has ended, in milliseconds.
+const RESTART_DELAY: u64 = 500;
+
+#[derive(Default)]
+pub struct Supervisor {
+    /// Whether there is a cluster to join.
+    is_founded: bool,
+    /// Since when machines wait to be admitted.
+    joining: BTreeMap<MachineId, Instant>,
+    recoveries: Vec<(Instant, Recovery)>,
+}
+
+impl Supervisor {
+    /// Adds a machine with an empty disk. It joins the cluster, or founds it if there is none.
+    pub async fn add_machine(
+        &mut self,
+        cluster: &mut Cluster,
+        machine: MachineId,
+    ) -> Result<(), String> {
+        cluster.add_machine(machine);
+        self.joining.insert(machine, Instant::now());
+        self.start(cluster, machine).await;
+        match cluster.machines[&machine].is_off() {
+            false => Ok(()),
+            true => Err(format!("machine {machine} does not start")),
+        }
+    }
+
+    /// Adds machines one after the other. The first one of a run founds the cluster.
+    pub async fn join(&mut self, cluster: &mut Cluster, ids: &[MachineId]) -> Result<(), String> {
+        for &machine in ids {
+            self.add_machine(cluster, machine).await?;
+            self.await_joined(cluster, machine).await?;
+            self.is_founded = true;
+        }
+        Ok(())
+    }
+
+    pub async fn await_joined(
+        &mut self,
+        cluster: &mut Cluster,
+        machine: MachineId,
+    ) -> Result<(), String> {
+        self.await_none(cluster, TIMEOUT, |cluster| {
+            let is_out = cluster.machines[&machine].joined().is_none();
+            is_out.then(|| format!("machine {machine} is not admitted"))
+        })
+        .await
+    }
+
+    /// Waits until `wrong` returns `None`.
+    pub async fn await_none(
+        &mut self,
+        cluster: &mut Cluster,
+        within: Duration,
+        wrong: impl Fn(&Cluster) -> Option<String>,
+    ) -> Result<(), String> {
+        let deadline = Instant::now() + within;
+        while let Some(why) = wrong(cluster) {
+            if Instant::now() > deadline {
+                let standing = cluster.standing();
+                return Err(format!("{why}, without any fault: {standing}"));
+            }
+            tokio::time::sleep(TICK).await;
+            cluster.let_time_pass(TICK);
+            self.look_after(cluster).await;
+            cluster.check()?;
+        }
+        Ok(())
+    }
+
+    /// How a machine joins the cluster: through any running member.
+    fn way_in(&self, cluster: &mut Cluster, machine: MachineId) -> Start {
+        if !self.is_founded {
+            return Start::Found { shards: cluster.environment.sharding, factor: cluster.factor };
+        }
+        let others = cluster.machines.keys().copied().filter(|id| *id != machine);
+        let others: Vec<MachineId> = others.collect();
+        let running = |id: &MachineId| cluster.machines[id].joined().is_some();
+        let there: Vec<MachineId> = others.iter().copied().filter(running).collect();
+        let from = if there.is_empty() { others } else { there };
+        match from.is_empty() {
+            true => Start::Resume,
+            false => Start::Join { member: address(*cluster.random.pick(&from)).to_string() },
+        }
+    }
+
+    /// Starts a node, if it does not run.
+    pub async fn start(&mut self, cluster: &mut Cluster, id: MachineId) {
+        let way_in = self.way_in(cluster, id);
+        let Some(machine) = cluster.machines.get_mut(&id) else { return };
+        let started = machine.start(way_in).await;
+        self.note_start(cluster, id, started);
+    }
+
+    /// Records the result of a start, if it is complete.
+    fn note_start(&mut self, cluster: &mut Cluster, id: MachineId, started: Result<(), String>) {
+        match started {
+            Ok(()) => {}
+            Err(error) if cluster.corrupt.contains_key(&id) => {
+                cluster.trace.note(format_args!("m{id} does not start: {error}"));
+                self.start_again(cluster, id);
+            }
+            Err(error) => {
+                cluster.trace.violation(format_args!("machine {id} does not start: {error}"));
+            }
+        }
+        if let Some(process) = cluster.machines.get(&id).and_then(Machine::process) {
+            cluster.directory.add(id, process.running.clone());
+        }
+    }
+
+    pub fn recover_in(&mut self, span: Duration, recovery: Recovery) {
+        self.recoveries.push((Instant::now() + span, recovery));
+    }
+
+    /// Applies the recoveries that are due by `until`, or all of them, in the order of their times.
+    pub async fn recover(&mut self, cluster: &mut Cluster, until: Option<Instant>) {
+        let due = self.recoveries.extract_if(.., |(at, _)| until.is_none_or(|until| *at <= until));
+        let mut due: Vec<_> = due.collect();
+        due.sort_by_key(|(at, _)| *at);
+        for (_, recovery) in due {
+            recovery.apply(cluster, self).await;
+        }
+    }
+
+    /// Applies due recoveries, and handles nodes that have started, stopped, or cannot join.
+    pub async fn look_after(&mut self, cluster: &mut Cluster) {
+        self.recover(cluster, Some(Instant::now())).await;
+        for id in cluster.machines.keys().copied().collect::<Vec<_>>() {
+            let Some(machine) = cluster.machines.get_mut(&id) else { continue };
+            let finished = machine.finish_start().await;
+            if finished != Ok(false) {
+                self.note_start(cluster, id, finished.map(|_| ()));
+            }
+            let ended = cluster.machines[&id].process();
+            let ended = ended.and_then(|process| process.running.server.shutdown_reason());
+            if let Some(why) = ended.cloned() {
+                cluster.trace.note(format_args!("m{id} ends: {why}"));
+                cluster.crash(id, CrashPlan::KillProcess).await;
+                self.see_to_end(cluster, id, &why).await;
+            }
+        }
+        self.see_to_joining(cluster).await;
+        self.see_to_gone(cluster).await;
+        // A machine that has become another node is intact once the placement is complete.
+        let locations = &cluster.environment.node_locations;
+        let is_same = |id: &MachineId, node: &NodeId| locations.newest(*id) == Some(*node);
+        if cluster.corrupt.iter().any(|(id, node)| !is_same(id, node))
+            && cluster.unfinished().is_none()
+        {
+            cluster.corrupt.retain(|id, node| is_same(id, node));
+        }
+    }
+
+    /// Restarts a process that was corrupt or did not start, if that is to help.
+    fn start_again(&mut self, cluster: &mut Cluster, id: MachineId) {
+        if cluster.replaces_itself() {
+            self.start_soon(cluster, id);
+        }
+    }
+
+    fn start_soon(&mut self, cluster: &mut Cluster, id: MachineId) {
+        let off = cluster.random.millis(10..=RESTART_DELAY);
+        self.recover_in(off, Recovery::Start(id));
+    }
+
+    async fn see_to_end(&mut self, cluster: &mut Cluster, id: MachineId, why: &NodeError) {
+        if !cluster.members.contains(&id) {
+            // It was replaced.
+            return;
+        }
+        if matches!(why, NodeError::DiskFailed(_)) {
+            return self.start_soon(cluster, id);
+        }
+        let text = why.to_string();
+        let was_lost = text.contains("was removed from the cluster");
+        if cluster.takes_for_lost() && was_lost {
+            let may_join = text.contains("empty the directory")
+                || text.contains("with a new directory") && awaits_a_node(cluster);
+            match may_join && is_spared(cluster, id) {
+                true => self.wipe_and_join(cluster, id).await,
+                // What it has may be needed, as another disk is corrupt, which the cluster may not know.
+                false => self.start_soon(cluster, id),
+            }
+        } else if cluster.corrupt.contains_key(&id) && text.contains("corruption hides keys") {
+            self.start_again(cluster, id);
+        } else {
+            cluster.trace.violation(format_args!("machine {id} ends: {why}"));
+        }
+    }
+
+    /// Empties the disk of a machine, and has it join as a new node.
+    async fn wipe_and_join(&mut self, cluster: &mut Cluster, id: MachineId) {
+        let Some(machine) = cluster.machines.get_mut(&id) else { return };
+        cluster.trace.note(format_args!("m{id} is emptied"));
+        machine.wipe();
+        self.joining.insert(id, Instant::now());
+        self.start(cluster, id).await;
+    }
+
+    async fn see_to_joining(&mut self, cluster: &mut Cluster) {
+        for (id, since) in self.joining.clone() {
+            let machine = cluster.machines.get(&id);
+            if machine.is_none_or(|machine| machine.joined().is_some()) {
+                self.joining.remove(&id);
+            } else if since.elapsed() > PERSISTENCE && machine.is_some_and(|it| !it.is_off()) {
+                self.joining.insert(id, Instant::now());
+                cluster.crash(id, CrashPlan::LoseUnsynced).await;
+                self.start(cluster, id).await;
+            }
+        }
+    }
+
+    /// Empties machines of removed nodes, where those only hold places that no other node can take.
+    async fn see_to_gone(&mut self, cluster: &mut Cluster) {
+        if !cluster.takes_for_lost() {
+            return;
+        }
+        let Some(topology) = cluster.directory.newest() else { return };
+        for node in topology.nodes_in(NodeState::Gone) {
+            let Some(id) = cluster.environment.node_locations.of(node) else { continue };
+            let is_here = cluster.machines.get(&id).is_some_and(|it| it.joined() == Some(node));
+            if is_here
+                && cluster.members.contains(&id)
+                && holds_places_only(&topology, node)
+                && does_without(cluster, &topology, node)
+            {
+                cluster.crash(id, CrashPlan::LoseUnsynced).await;
+                self.wipe_and_join(cluster, id).await;
+            }
+        }
+    }
+}
+
+/// Whether only a further node can give the shards the copies that they lack.
+fn awaits_a_node(cluster: &Cluster) -> bool {
+    let lacks_nodes = |topology: &Topology| {
+        topology.nodes_in(NodeState::Active).len() < usize::from(cluster.factor.get())
+            && topology.groups().all(|(_, group)| group.running.is_none())
+    };
+    cluster.corrupt.is_empty() && cluster.directory.newest().is_some_and(|it| lacks_nodes(&it))
+}
+
+/// Whether the data of a stopped machine is no longer needed.
+fn is_spared(cluster: &Cluster, id: MachineId) -> bool {
+    let known = cluster.directory.newest().zip(cluster.environment.node_locations.newest(id));
+    known.is_some_and(|(topology, node)| does_without(cluster, &topology, node))
+}
+
+/// Whether a majority of each group of a node is there and intact without it.
+fn does_without(cluster: &Cluster, topology: &Topology, node: NodeId) -> bool {
+    let is_there = |machine: &Machine, voter: NodeId| {
+        machine.joined() == Some(voter) && !cluster.corrupt.contains_key(&machine.id)
+    };
+    let stays = |voter: &&NodeId| {
+        **voter != node && cluster.machines.values().any(|machine| is_there(machine, **voter))
+    };
+    let mut groups = topology.groups_of(node).filter_map(|shard| topology.replicas(shard));
+    groups.all(|group| 2 * group.voters.iter().filter(stays).count() > group.voters.len())
+}

@@ -1,0 +1,260 @@
+//! Faults that do not end, with the timeouts of real nodes. While a majority can talk to each other,
+//! writes commit within a bound, every request gets an answer, and the status is true.
+
+mod slow_followers;
+mod stalls;
+
+use std::time::Duration;
+
+use aryavarth::disk::sim::CrashPlan;
+use aryavarth_node::AdminRequest;
+use aryavarth_replication::{ShardId, Timing};
+use aryavarth_server::simulation::{ClientEnd, SimServer};
+use aryavarth_settings::Routing;
+use aryavarth_sim::simulation::{LinkFault, LinkFaults, MachineId, NoReply, Plan, ScriptedCluster};
+use aryavarth_testkit::golden::show;
+use aryavarth_testkit::{request, take};
+use aryavarth_topology::status::Condition;
+use aryavarth_topology::{META_GROUP, Mode, ReplicationFactor, ShardCount, Sharding};
+
+const SHARD: ShardId = ShardId(1);
+const SECOND: Duration = Duration::from_secs(1);
+const SMALL_MTU: LinkFault = LinkFault::MaxBytes(1_400);
+
+/// A cluster with one shard.
+struct Scene {
+    cluster: ScriptedCluster,
+    machines: Vec<MachineId>,
+}
+
+impl Scene {
+    fn new(mode: Mode, machines: u64, cluster_timeout: Duration) -> Scene {
+        let sharding = Sharding::Fixed(ShardCount::new(1).unwrap());
+        let plan = Plan { sharding, factor: ReplicationFactor::Three, routing: Routing::Forward };
+        let mut cluster = ScriptedCluster::new(plan);
+        cluster.configure(mode, Timing::scaled_to(cluster_timeout));
+        let machines: Vec<_> = (1..=machines).map(MachineId).collect();
+        machines.iter().for_each(|machine| cluster.start(*machine).unwrap());
+        cluster.wait(10 * cluster_timeout);
+        let scene = Scene { cluster, machines };
+        scene.assert_status(&scene.machines, Condition::Ok);
+        scene
+    }
+
+    fn leader(&self, shard: ShardId) -> MachineId {
+        let leads = |server: &SimServer| server.group(shard).is_some_and(|it| it.is_leader());
+        let leader =
+            self.machines.iter().find(|it| self.cluster.inspect(**it, leads) == Some(true));
+        *leader.unwrap_or_else(|| panic!("no leader:\n{}", self.cluster.table()))
+    }
+
+    fn others(&self, machine: MachineId) -> Vec<MachineId> {
+        self.machines.iter().copied().filter(|other| *other != machine).collect()
+    }
+
+    /// Pins the leadership of the shard, so that the cluster keeps trying to give it back.
+    fn transfer(&self, to: MachineId) {
+        let transfer = AdminRequest::Transfer { shard: Some(SHARD.0), to: to.0 };
+        self.cluster.request(self.leader(META_GROUP), transfer).unwrap();
+        self.cluster.wait(3 * SECOND);
+        assert_eq!(self.leader(SHARD), to);
+    }
+
+    /// Gives a fault to the directions from a sender to a receiver for which `has_it` is true.
+    fn disturb(&self, fault: LinkFault, has_it: impl Fn(MachineId, MachineId) -> bool) {
+        let all = self.machines.iter().flat_map(|from| self.machines.iter().map(|to| (*from, *to)));
+        let links = all.filter(|(from, to)| has_it(*from, *to));
+        self.cluster.set_faults(links.map(|link| (link, fault)).collect());
+    }
+
+    fn send(&self, to: MachineId, line: &str) -> ClientEnd {
+        let connection = self.cluster.connect(to).unwrap();
+        connection.send(&request(&line.split(' ').map(Vec::from).collect::<Vec<_>>()));
+        connection
+    }
+
+    /// Sends a write of 3 kB. It has a deadline, so the leader needs the shared clock and time marks.
+    fn write(&self, to: MachineId) -> ClientEnd {
+        self.send(to, &format!("SET key {} EX 1000", "x".repeat(3_000)))
+    }
+
+    #[track_caller]
+    fn reply(&self, connection: &ClientEnd) -> String {
+        match self.cluster.receive(connection) {
+            Ok(mut bytes) => show::reply(&take(&mut bytes).unwrap()),
+            Err(NoReply::Closed) => "closed".to_owned(),
+            Err(NoReply::Silence) => panic!("a request gets no answer"),
+        }
+    }
+
+    /// Sends a write to all nodes in each of so many seconds. All must be answered.
+    #[track_caller]
+    fn assert_answers(&self, seconds: u32) {
+        let mut sent = Vec::new();
+        for _ in 0..seconds {
+            sent.extend(self.machines.iter().map(|to| self.write(*to)));
+            self.cluster.wait(SECOND);
+        }
+        // From now on, writes must succeed.
+        assert_eq!(self.reply(&self.write(self.leader(SHARD))), "OK\n");
+        sent.iter().for_each(|connection| _ = self.reply(connection));
+    }
+
+    /// All writes through these nodes succeed for a while, and the nodes are ready.
+    #[track_caller]
+    fn assert_writes(&self, through: &[MachineId]) {
+        for machine in through.iter().cycle().take(12) {
+            assert_eq!(self.reply(&self.write(*machine)), "OK\n", "through {machine}");
+            assert_eq!(self.readiness_problem(*machine), None, "of {machine}");
+            self.cluster.wait(SECOND);
+        }
+        assert_eq!(self.cluster.violation(), None);
+    }
+
+    fn readiness_problem(&self, machine: MachineId) -> Option<String> {
+        self.cluster.inspect(machine, SimServer::readiness_problem).unwrap()
+    }
+
+    #[track_caller]
+    fn assert_status(&self, at: &[MachineId], expected: Condition) {
+        for machine in at {
+            let summary = self.cluster.inspect(*machine, SimServer::summary).flatten().unwrap();
+            assert_eq!(summary.state, expected, "at {machine}: {summary:?}");
+            let info = self.reply(&self.send(*machine, "CLUSTER INFO"));
+            assert!(!info.contains("cluster_state:fail"), "at {machine}: {info}");
+        }
+    }
+
+    #[track_caller]
+    fn heal(&self) {
+        self.cluster.set_faults(LinkFaults::new());
+        self.cluster.wait(15 * SECOND);
+        self.assert_status(&self.machines, Condition::Ok);
+    }
+}
+
+/// The fault hits each of three nodes in turn: what it sends, what it receives, and both.
+fn each_node_and_direction(mode: Mode, fault: LinkFault, bound_in_seconds: u32) {
+    let scene = Scene::new(mode, 3, SECOND);
+    scene.transfer(scene.others(scene.leader(META_GROUP))[0]);
+    for (sent, received) in [(true, true), (true, false), (false, true)] {
+        for &victim in &scene.machines {
+            let leads = victim == scene.leader(SHARD);
+            eprintln!("{victim}: sent {sent}, received {received}\n{}", scene.cluster.table());
+            scene.disturb(fault, |from, to| sent && from == victim || received && to == victim);
+            scene.assert_answers(bound_in_seconds);
+            // Large entries travel only from the leader to its followers.
+            if matches!(fault, LinkFault::Cut) || if leads { sent } else { received } {
+                scene.assert_writes(&scene.others(victim));
+                scene.assert_status(&scene.others(victim), Condition::AtRisk);
+            }
+            scene.heal();
+        }
+    }
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn a_node_of_a_sharded_cluster_loses_large_packets() {
+    each_node_and_direction(Mode::Sharded, SMALL_MTU, 8);
+}
+
+#[test]
+fn a_node_of_a_replicated_server_loses_large_packets() {
+    each_node_and_direction(Mode::Replicated, SMALL_MTU, 8);
+}
+
+#[test]
+fn a_node_of_a_sharded_cluster_is_cut_off() {
+    each_node_and_direction(Mode::Sharded, LinkFault::Cut, 4);
+}
+
+#[test]
+#[ignore = "long; `.ci/run full` runs it"]
+fn a_node_of_a_replicated_server_is_cut_off() {
+    each_node_and_direction(Mode::Replicated, LinkFault::Cut, 4);
+}
+
+#[test]
+fn a_write_in_flight_is_unknown_when_its_leader_steps_down() {
+    for mode in [Mode::Sharded, Mode::Replicated] {
+        let scene = Scene::new(mode, 3, SECOND);
+        let leader = scene.leader(SHARD);
+        scene.disturb(LinkFault::Cut, |from, to| from == leader || to == leader);
+        let reply = scene.reply(&scene.write(leader));
+        assert!(reply.contains("UNKNOWN"), "{mode:?}: {reply}");
+    }
+}
+
+#[test]
+fn a_leader_whose_round_trips_outlast_its_lease_is_replaced() {
+    let scene = Scene::new(Mode::Sharded, 3, SECOND);
+    let leader = scene.leader(SHARD);
+    scene.transfer(leader);
+    scene.disturb(LinkFault::Delay(SECOND * 2 / 5), |from, to| from == leader || to == leader);
+    scene.assert_answers(8);
+    scene.assert_writes(&scene.others(leader));
+}
+
+#[test]
+fn one_cut_link_is_a_risk_and_no_outage() {
+    // Of seven nodes, two do not vote in the meta group.
+    for (mode, machines) in [(Mode::Replicated, 3), (Mode::Sharded, 3), (Mode::Sharded, 7)] {
+        let scene = Scene::new(mode, machines, SECOND);
+        let has_replica = |machine: &MachineId| {
+            scene.cluster.inspect(*machine, |server| server.group(SHARD).is_some()).unwrap()
+        };
+        let meta_leader = scene.leader(META_GROUP);
+        let leader = scene.others(meta_leader).into_iter().rfind(has_replica).unwrap();
+        scene.transfer(leader);
+        for other in scene.others(meta_leader) {
+            eprintln!("{mode:?}: {meta_leader} and {other}\n{}", scene.cluster.table());
+            let ends = [meta_leader, other];
+            scene.disturb(LinkFault::Cut, |from, to| ends.contains(&from) && ends.contains(&to));
+            scene.assert_answers(6);
+            scene.assert_writes(&scene.others(meta_leader));
+            scene.assert_status(&scene.machines, Condition::AtRisk);
+            let follows_in_vain = other == leader && has_replica(&meta_leader);
+            assert_eq!(scene.readiness_problem(meta_leader).is_some(), follows_in_vain);
+            scene.heal();
+        }
+    }
+}
+
+#[test]
+fn nodes_restart_and_hand_over_with_round_trips_of_half_the_cluster_timeout() {
+    for mode in [Mode::Sharded, Mode::Replicated] {
+        for cluster_timeout in [SECOND, 3 * SECOND] {
+            eprintln!("{mode:?}, {cluster_timeout:?}");
+            let mut scene = Scene::new(mode, 3, cluster_timeout);
+            let machines = scene.machines.clone();
+            scene.disturb(LinkFault::Delay(cluster_timeout / 4), |_, _| true);
+            scene.cluster.wait(2 * cluster_timeout);
+            scene.assert_writes(&machines);
+            machines.iter().for_each(|it| scene.cluster.crash(*it, CrashPlan::LoseUnsynced));
+            machines.iter().for_each(|it| scene.cluster.start(*it).unwrap());
+            scene.cluster.wait(20 * cluster_timeout);
+            scene.assert_writes(&machines);
+            scene.assert_status(&machines, Condition::Ok);
+            if cluster_timeout == SECOND {
+                scene.transfer(scene.others(scene.leader(SHARD))[0]);
+            }
+        }
+    }
+}
+
+#[test]
+fn the_cluster_timeout_changes_in_a_rolling_restart() {
+    let mut scene = Scene::new(Mode::Replicated, 3, SECOND);
+    for cluster_timeout in [3 * SECOND, SECOND] {
+        scene.cluster.configure(Mode::Replicated, Timing::scaled_to(cluster_timeout));
+        for machine in scene.machines.clone() {
+            scene.cluster.crash(machine, CrashPlan::KillProcess);
+            scene.cluster.start(machine).unwrap();
+            scene.cluster.wait(15 * SECOND);
+            scene.transfer(machine);
+            scene.assert_writes(&scene.machines);
+            scene.assert_status(&scene.machines, Condition::Ok);
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Rules for crates: their dependencies and their names.
+
+use crate::rust::identifiers;
+use crate::tree::Tree;
+
+/// Finds dependencies on our crates and on `confined` libraries that are not `allowed`.
+pub fn dependencies(tree: &Tree, allowed: &[(&str, &str)], confined: &[&str]) -> Vec<String> {
+    let mut findings = Vec::new();
+    for manifest in tree.files.iter().filter(|file| file.in_crate().1 == "Cargo.toml") {
+        let name = manifest.in_crate().0;
+        let allowed = allowed.iter().find(|row| row.0 == name).map_or("", |row| row.1);
+        for package in packages(&manifest.text) {
+            let used = match package.strip_prefix("aryavarth-") {
+                Some(folder) => folder,
+                None if package == "aryavarth" => "engine",
+                None if confined.contains(&package) => package,
+                None => continue,
+            };
+            if !allowed.split(' ').any(|it| it == used) {
+                findings.push(format!("{name}: must not depend on {used}"));
+            }
+        }
+    }
+    findings
+}
+
+/// The dependencies in a manifest, without those for tests and build scripts.
+fn packages(manifest: &str) -> Vec<&str> {
+    let (mut packages, mut is_listing) = (Vec::new(), false);
+    for line in manifest.lines() {
+        if line.starts_with('[') {
+            let mut path = line.trim_matches(['[', ']']).split('.');
+            is_listing = path.any(|part| part == "dependencies");
+            packages.extend(path.next());
+        } else if is_listing {
+            packages.extend(line.trim().split(['.', ' ', '=']).next());
+        }
+    }
+    packages
+}
+
+/// Finds second names for our crates, in imports and in manifests.
+pub fn aliases(tree: &Tree) -> Vec<String> {
+    let mut places = Vec::new();
+    for file in tree.rust() {
+        for line in file.lines().iter().filter(|line| line.code.contains(" as ")) {
+            let words: Vec<&str> = identifiers(&line.code).filter(|it| *it != "self").collect();
+            if words.windows(2).any(|pair| pair[0].starts_with("aryavarth") && pair[1] == "as") {
+                places.push(format!("{}:{}", file.path, line.number));
+            }
+        }
+    }
+    let manifests = tree.files.iter().filter(|file| file.path.ends_with("Cargo.toml"));
+    let renaming = manifests.filter(|file| file.text.contains("package = \"aryavarth"));
+    places.extend(renaming.map(|file| file.path.clone()));
+    places.iter().map(|place| format!("{place}: use the crate by its own name")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tree::places;
+
+    #[test]
+    fn each_form_of_a_dependency_needs_permission() {
+        let manifest = "[dependencies]\naryavarth.workspace = true\nlarge = '1'\nsmall = '1'\n\
+            [dev-dependencies]\naryavarth-kit = '1'\n[dependencies.aryavarth-b]\npath = 'b'\n\
+            [target.'cfg(unix)'.dependencies]\naryavarth-c = '1'";
+        let tree = Tree::of(&[("crates/a/Cargo.toml", manifest)]);
+        let all = ["engine", "large", "b", "c"].map(|it| format!("a: must not depend on {it}"));
+        assert_eq!(dependencies(&tree, &[("other", "b")], &["large"]), all);
+        assert!(dependencies(&tree, &[("a", "b c engine large")], &["large"]).is_empty());
+    }
+
+    #[test]
+    fn an_item_may_have_a_second_name_but_a_crate_may_not() {
+        let text = "use aryavarth::A as B;\npub use aryavarth_a as a;\nuse aryavarth::{self as b};";
+        let tree =
+            Tree::of(&[("tests/fuzz/a.rs", text), ("Cargo.toml", "a.package = \"aryavarth-a\"")]);
+        assert_eq!(
+            places(&aliases(&tree)),
+            ["tests/fuzz/a.rs:2", "tests/fuzz/a.rs:3", "Cargo.toml"]
+        );
+    }
+}

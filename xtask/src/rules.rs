@@ -1,0 +1,165 @@
+//! The lists of all checks. A crate is named by its folder in `crates`.
+
+/// This file, which may name what the others must not.
+pub const PATH: &str = "xtask/src/rules.rs";
+
+/// The crates and confined libraries that each crate may use, besides those for its tests. The
+/// command line builds quickly because it reaches neither the server, object storage nor tantivy.
+pub const DEPENDENCIES: &[(&str, &str)] = &[
+    ("bench", "engine"),
+    ("node", "base engine replication settings topology"),
+    ("raft", "engine topology"),
+    ("replication", "base engine raft tonic topology"),
+    ("topology", "engine"),
+    ("acl", "engine resp settings topology types"),
+    ("commands", "acl engine jsonpath keyspace resp settings topology types"),
+    ("keyspace", "acl base engine node replication resp settings topology types write-path"),
+    ("lua", "mlua resp"),
+    ("resp", "base"),
+    ("types", "engine resp topology"),
+    ("write-path", "base engine node replication resp settings topology types"),
+    (
+        "indexer",
+        "acl base engine keyspace postings query resp search-index settings topology types \
+         write-path",
+    ),
+    ("postings", "base engine tantivy"),
+    ("query", "base jsonpath resp types vectors"),
+    ("search-index", "base postings query resp types vectors"),
+    ("backup", "diagnostics topology"),
+    (
+        "connections",
+        "acl base engine keyspace mio node os replication resp settings topology types \
+         write-path",
+    ),
+    ("object-storage", "backup object_store"),
+    ("os", "base settings"),
+    (
+        "server",
+        "acl backup base client commands connections diagnostics engine indexer jsonpath \
+         keyspace lua mio node object-storage os query replication resp search-index settings \
+         topology types write-path",
+    ),
+    ("settings", "engine resp topology"),
+    ("cli", "backup client diagnostics engine query resp settings topology types"),
+    ("client", "resp"),
+    ("diagnostics", "engine"),
+    ("fuzz", "engine server"),
+    ("lifecycle", "client resp testkit"),
+    ("sim", "engine node replication server settings testkit topology types"),
+];
+
+/// Libraries that a crate may use only if its row above names them.
+pub const CONFINED_LIBRARIES: &[&str] = &["mio", "mlua", "object_store", "tantivy", "tonic"];
+
+/// Crates whose top-level modules have an order. The module with the name of the crate holds the
+/// state of all features, and may import them.
+pub const WITHOUT_CYCLES: &[&str] = &["server", "connections", "keyspace", "commands", "node"];
+/// Folders whose modules each have their own place in that order.
+pub const GROUPS_OF_MODULES: &[&str] = &["psync"];
+
+/// What the code below some paths must not name. Tests may.
+pub struct Wall {
+    pub around: &'static [&'static str],
+    pub except: &'static [&'static str],
+    /// Parts of code, separated by spaces.
+    pub names: &'static str,
+    pub why: &'static str,
+}
+
+pub const WALLS: &[Wall] = &[
+    Wall {
+        around: &["crates/engine/"],
+        except: &["crates/engine/src/disk/os"],
+        names: "std::fs SystemTime::now Instant::now",
+        why: "only disk/os uses the operating system",
+    },
+    Wall {
+        around: &["crates/cluster/raft/"],
+        except: &["crates/cluster/raft/src/seeds/"],
+        names: "std::env std::fs std::io std::net std::process std::thread SystemTime Instant",
+        why: "Raft is a pure function",
+    },
+    Wall {
+        around: &["crates/cluster/topology/"],
+        except: &[],
+        names: "std::env std::fs std::io std::process std::thread std::time net::Tcp net::Udp",
+        why: "the topology is pure data",
+    },
+    Wall {
+        around: &["crates/redis/resp/"],
+        except: &[],
+        names: "std::env std::fs std::net std::os std::process std::thread std::time tokio:: \
+                socket2:: rustix:: libc::",
+        why: "the codec knows only bytes",
+    },
+    Wall {
+        around: &["crates/redis/commands/"],
+        except: &[],
+        names: "std::fs std::net std::os",
+        why: "a command of a data type uses no files and no sockets",
+    },
+    Wall {
+        around: &["crates/redis/commands/", "crates/server/server/src/command/"],
+        except: &[],
+        names: "Found::Missing Found::Small Found::Large is_root is_large( CollectionId .queue() \
+                .keyspace( EntryRef write_queues",
+        why: "a command uses the handles of `keyspace`, which know the store and the write queues",
+    },
+];
+
+pub const UNFINISHED: &[&str] = &["TODO", "FIXME", "todo!(", "unimplemented!("];
+
+/// Words whose meaning here a new reader does not know, and what to write instead.
+pub const HOUSE_WORDS: &[(&str, &str)] = &[
+    ("whoever|whomever|whosever", "name the subject"),
+    ("nobody", "no client, no node, no thread"),
+    ("settle|settles|settled|settling|unsettled", "commit, committed, uncommitted"),
+    ("lane|lanes", "shard queue"),
+    ("proposer|proposers", "write path"),
+    ("pulse|pulses", "heartbeat"),
+    ("heard", "last seen, received"),
+    ("bell|bells", "waker"),
+    ("told|tell|tells", "notify, report, show"),
+    ("damage|damages|damaged|rot|rots|rotted|rotten", "corrupt, corruption"),
+    ("mend|mends|mended|mending", "repair"),
+    ("anew", "again, rebuild"),
+    ("let go|given up", "remove, lost"),
+    ("let in", "admit"),
+    ("pages for operators", "admin endpoint"),
+    ("dump file|dump files", "RDB file"),
+    ("patience", "timeout"),
+    ("processor|processors", "CPU"),
+];
+
+/// Identifiers, and what to write instead. `*part` bans all that contain `part`, in any case.
+pub const BANNED_IDENTIFIERS: &[(&str, &str)] = &[
+    ("tell|told|is_told", "notify, reported"),
+    ("*heard", "last_seen, received"),
+    ("*damage", "corrupt, corruption"),
+    ("*patience", "timeout"),
+    ("*processor", "cpu"),
+    ("*dump_file|*DumpFile", "rdb_file"),
+    ("Told|Rubbish", "Reported, Garbage"),
+    ("*settle", "commit, drain, stable"),
+    ("*anew", "again, rebuild"),
+    ("mend|mended|is_mended", "repair"),
+];
+
+/// Names that a setting, an option or a library's trait decides. They may contain a banned part.
+pub const EXTERNAL_NAMES: &[&str] =
+    &["on_damage", "skip_damaged", "SearchPostProcessor", "search_post_processor"];
+
+/// How the reason of an ignored test may begin, and the step of `.ci/run` that runs such tests.
+pub const REASONS_TO_IGNORE: &[&str] = &[
+    "long;",                      // long tests
+    "exhaustive;",                // exhaustive crashes
+    "needs an optimised build",   // counted memory
+    "planted bug;",               // planted bugs
+    "needs root",                 // tests that need root
+    "needs the whole machine",    // thirty nodes
+    "needs a process of its own", // goals
+    // Tests with the following reasons are helpers, and need no step.
+    "the process that the other tests start",
+    "writes into the source tree",
+];
