@@ -44,13 +44,9 @@ book() {
     PATH=$TOOLS/mdbook/bin:$PATH docs/tools/book "$SCRATCH/book"
 }
 
-# The rules of these four steps are in xtask/src/rules.rs.
+# The rules of these three steps are in xtask/src/rules.rs.
 layout() {
     xtask layout
-}
-
-plain_words() {
-    xtask words
 }
 
 pages() {

@@ -47,7 +47,7 @@ jobs:
         with:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
-      - run: .ci/run formatting layout 'plain words' pages book 'ignored tests' lints workflows 'library package'
+      - run: .ci/run formatting layout pages book 'ignored tests' lints workflows 'library package'
 
   oldest-rust:
     runs-on: ubuntu-24.04

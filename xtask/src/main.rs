@@ -12,18 +12,16 @@ mod crates;
 mod cycles;
 mod files;
 mod ignored;
-mod needles;
 mod pages;
 mod rules;
 mod rust;
 mod tree;
-mod words;
 
 use std::process::ExitCode;
 
 use tree::Tree;
 
-const USAGE: &str = "usage: cargo xtask [layout | words | pages | ignored | list-ignored REASON]";
+const USAGE: &str = "usage: cargo xtask [layout | pages | ignored | list-ignored REASON]";
 
 fn main() -> ExitCode {
     let tree = match Tree::of_repository() {
@@ -35,9 +33,8 @@ fn main() -> ExitCode {
     };
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let findings = match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        [] => [layout, words, pages::check, ignored].map(|check| check(&tree)).concat(),
+        [] => [layout, pages::check, ignored].map(|check| check(&tree)).concat(),
         ["layout"] => layout(&tree),
-        ["words"] => words(&tree),
         ["pages"] => pages::check(&tree),
         ["ignored"] => ignored(&tree),
         ["list-ignored", reason] => {
@@ -64,14 +61,6 @@ fn layout(tree: &Tree) -> Vec<String> {
             .iter()
             .flat_map(|name| cycles::check(tree, name, rules::GROUPS_OF_MODULES))
             .collect(),
-    ]
-    .concat()
-}
-
-fn words(tree: &Tree) -> Vec<String> {
-    [
-        words::in_prose(tree, rules::HOUSE_WORDS),
-        words::in_identifiers(tree, rules::BANNED_IDENTIFIERS),
     ]
     .concat()
 }

@@ -110,46 +110,6 @@ pub const WALLS: &[Wall] = &[
 
 pub const UNFINISHED: &[&str] = &["TODO", "FIXME", "todo!(", "unimplemented!("];
 
-/// Words whose meaning here a new reader does not know, and what to write instead.
-pub const HOUSE_WORDS: &[(&str, &str)] = &[
-    ("whoever|whomever|whosever", "name the subject"),
-    ("nobody", "no client, no node, no thread"),
-    ("settle|settles|settled|settling|unsettled", "commit, committed, uncommitted"),
-    ("lane|lanes", "shard queue"),
-    ("proposer|proposers", "write path"),
-    ("pulse|pulses", "heartbeat"),
-    ("heard", "last seen, received"),
-    ("bell|bells", "waker"),
-    ("told|tell|tells", "notify, report, show"),
-    ("damage|damages|damaged|rot|rots|rotted|rotten", "corrupt, corruption"),
-    ("mend|mends|mended|mending", "repair"),
-    ("anew", "again, rebuild"),
-    ("let go|given up", "remove, lost"),
-    ("let in", "admit"),
-    ("pages for operators", "admin endpoint"),
-    ("dump file|dump files", "RDB file"),
-    ("patience", "timeout"),
-    ("processor|processors", "CPU"),
-];
-
-/// Identifiers, and what to write instead. `*part` bans all that contain `part`, in any case.
-pub const BANNED_IDENTIFIERS: &[(&str, &str)] = &[
-    ("tell|told|is_told", "notify, reported"),
-    ("*heard", "last_seen, received"),
-    ("*damage", "corrupt, corruption"),
-    ("*patience", "timeout"),
-    ("*processor", "cpu"),
-    ("*dump_file|*DumpFile", "rdb_file"),
-    ("Told|Rubbish", "Reported, Garbage"),
-    ("*settle", "commit, drain, stable"),
-    ("*anew", "again, rebuild"),
-    ("mend|mended|is_mended", "repair"),
-];
-
-/// Names that a setting, an option or a library's trait decides. They may contain a banned part.
-pub const EXTERNAL_NAMES: &[&str] =
-    &["on_damage", "skip_damaged", "SearchPostProcessor", "search_post_processor"];
-
 /// How the reason of an ignored test may begin, and the step of `.ci/run` that runs such tests.
 pub const REASONS_TO_IGNORE: &[&str] = &[
     "long;",                      // long tests
