@@ -95,7 +95,8 @@ struct Repeated {
 
 impl Repeated {
     fn text(&self) -> String {
-        let (p50, p99) = (self.latency.micros_at(0.5), self.latency.micros_at(0.99));
+        let p50 = self.latency.micros_at(0.5);
+        let p99 = self.latency.micros_at(0.99);
         format!("{:.0} /s (p50 {p50:.0} µs, p99 {p99:.0} µs)", self.rate)
     }
 }

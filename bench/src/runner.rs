@@ -131,7 +131,8 @@ impl Run<'_> {
     fn measure(&self, row: &Row, store: &str, settings: Settings) -> Result<Vec<Message>> {
         let limit = self.time_limit(&settings);
         let dir = self.scratch.fresh()?;
-        let (row_name, store) = (row.name.to_owned(), store.to_owned());
+        let row_name = row.name.to_owned();
+        let store = store.to_owned();
         let mut task = Task { row: row_name, store, dir, part: Part::WriteUntilKilled, settings };
         let mut messages = Vec::new();
         if matches!(row.work, Work::Reopen | Work::Summary) {

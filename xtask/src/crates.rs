@@ -26,7 +26,8 @@ pub fn dependencies(tree: &Tree, allowed: &[(&str, &str)], confined: &[&str]) ->
 
 /// The dependencies in a manifest, without those for tests and build scripts.
 fn packages(manifest: &str) -> Vec<&str> {
-    let (mut packages, mut is_listing) = (Vec::new(), false);
+    let mut packages = Vec::new();
+    let mut is_listing = false;
     for line in manifest.lines() {
         if line.starts_with('[') {
             let mut path = line.trim_matches(['[', ']']).split('.');

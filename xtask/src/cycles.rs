@@ -60,7 +60,8 @@ fn first_segments(text: &str) -> Vec<&str> {
     if !text.starts_with('{') {
         return vec![leading_identifier(text)];
     }
-    let (mut segments, mut depth) = (Vec::new(), 0);
+    let mut segments = Vec::new();
+    let mut depth = 0;
     for (at, sign) in text.match_indices(['{', ',', '}']) {
         depth += i32::from(sign == "{") - i32::from(sign == "}");
         match depth {
@@ -73,7 +74,8 @@ fn first_segments(text: &str) -> Vec<&str> {
 }
 
 fn reaches(imports: &Imports<'_>, start: &str, goal: &str) -> bool {
-    let (mut seen, mut pending) = (BTreeSet::new(), vec![start]);
+    let mut seen = BTreeSet::new();
+    let mut pending = vec![start];
     while let Some(module) = pending.pop() {
         if seen.insert(module) {
             pending.extend(

@@ -65,7 +65,8 @@ mod tests {
     fn a_wall_holds_for_code_in_its_folder_which_must_exist() {
         let text = "// std::fs\nuse std::fs;\nuse std::{fmt, fs};\nuse std::fmt;";
         let paths = ["crates/a/src/a.rs", "crates/a/src/os.rs", "crates/b/src/b.rs"];
-        let (around, except) = (&["crates/a/", "crates/moved/"], &["crates/a/src/os"]);
+        let around = &["crates/a/", "crates/moved/"];
+        let except = &["crates/a/src/os"];
         let wall = Wall { around, except, names: "std::net std::fs", why: "" };
         assert_eq!(
             places(&walls(&Tree::of(&paths.map(|path| (path, text))), &[wall])),

@@ -29,7 +29,8 @@ fn all(tree: &Tree) -> Vec<Ignored<'_>> {
     let mut tests = Vec::new();
     for file in tree.rust().filter(|file| file.text.contains("ignore")) {
         for (index, line) in file.lines().iter().enumerate() {
-            let (code, rest) = (line.code.trim(), &file.lines()[index..]);
+            let code = line.code.trim();
+            let rest = &file.lines()[index..];
             let reason = if code.starts_with("#[ignore") {
                 line.strings.first().map_or("", String::as_str)
             } else if code.starts_with("#[cfg_attr(") {

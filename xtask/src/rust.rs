@@ -94,7 +94,8 @@ fn after_character(text: &str) -> Option<&str> {
 
 /// An item ends with the first `}`, `;` or `,` that ends a line outside all its brackets.
 fn mark_tests(lines: &mut [Line]) {
-    let (mut is_test, mut depth) = (false, 0);
+    let mut is_test = false;
+    let mut depth = 0;
     for line in lines {
         let code = line.code.trim();
         is_test |= code.starts_with("#[cfg(test") || code.starts_with("#[cfg(all(test");

@@ -28,7 +28,8 @@ impl Tree {
         let own = std::env::var_os("CARGO_MANIFEST_DIR");
         let own = own.ok_or_else(|| io::Error::other("start this program with `cargo xtask`"))?;
         let root = Path::new(&own).join("..");
-        let (mut files, mut folders) = (Vec::new(), vec![String::new()]);
+        let mut files = Vec::new();
+        let mut folders = vec![String::new()];
         while let Some(folder) = folders.pop() {
             for entry in fs::read_dir(root.join(&folder))? {
                 let entry = entry?;

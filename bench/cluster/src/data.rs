@@ -53,8 +53,10 @@ mod tests {
 
     #[test]
     fn values_have_their_size_and_differ() {
-        let (values, mut random) = (Values::new(128), Rng::with_seed(7));
-        let (one, other) = (values.value(&mut random), values.value(&mut random));
+        let values = Values::new(128);
+        let mut random = Rng::with_seed(7);
+        let one = values.value(&mut random);
+        let other = values.value(&mut random);
         assert_eq!((one.len(), other.len()), (128, 128));
         assert_ne!(one, other);
     }

@@ -49,7 +49,8 @@ impl EtcdClient {
         };
         let channels: Vec<_> =
             options.endpoints.iter().map(channel).collect::<Result<_, String>>()?;
-        let (timeout, retry_timeout) = (options.timeout(), options.retry_timeout());
+        let timeout = options.timeout();
+        let retry_timeout = options.retry_timeout();
         Ok(EtcdClient { channels, current: 0, timeout, retry_timeout })
     }
 

@@ -55,7 +55,8 @@ impl Line {
 /// Ends with the connection; whoever waits then learns it.
 async fn serve(mut connection: Connection, mut asked: mpsc::UnboundedReceiver<Asked>) {
     let mut queue: VecDeque<Waiting> = VecDeque::new();
-    let (mut together, mut bytes) = (Vec::new(), Vec::new());
+    let mut together = Vec::new();
+    let mut bytes = Vec::new();
     loop {
         let first_gives_up = async {
             match queue.front_mut() {

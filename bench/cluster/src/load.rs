@@ -190,7 +190,8 @@ impl Plan {
     /// One client's part.
     async fn work<C: Client>(self: Arc<Self>, mut client: C, seed: u64) -> Tally {
         let mut random = Rng::with_seed(seed);
-        let (mut counted, mut warming) = (Tally::default(), Tally::default());
+        let mut counted = Tally::default();
+        let mut warming = Tally::default();
         let interval = self.options.interval();
         // Not all at once.
         let mut due = Instant::now() + interval.unwrap_or_default().mul_f64(random.f64());

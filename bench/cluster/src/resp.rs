@@ -45,7 +45,8 @@ pub fn parse(bytes: &[u8]) -> io::Result<Option<(Reply<'_>, usize)>> {
 
 fn parse_nested(bytes: &[u8], depth: usize) -> io::Result<Option<(Reply<'_>, usize)>> {
     let Some(end) = bytes.windows(2).position(|two| two == b"\r\n") else { return Ok(None) };
-    let (line, next) = (&bytes[..end], end + 2);
+    let line = &bytes[..end];
+    let next = end + 2;
     let Some((&kind, rest)) = line.split_first() else { return Err(malformed(line)) };
     match kind {
         b'+' => Ok(Some((Reply::Simple(rest), next))),
@@ -60,7 +61,8 @@ fn parse_nested(bytes: &[u8], depth: usize) -> io::Result<Option<(Reply<'_>, usi
             Ok(bulk.map(|bulk| (Reply::Bulk(Some(&bulk[..length])), next + length + 2)))
         }
         b'*' if depth > 0 => {
-            let (mut items, mut at) = (Vec::new(), next);
+            let mut items = Vec::new();
+            let mut at = next;
             for _ in 0..number(rest)?.max(0) {
                 let Some((item, length)) = parse_nested(&bytes[at..], depth - 1)? else {
                     return Ok(None);

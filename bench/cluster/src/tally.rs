@@ -138,7 +138,8 @@ impl Successes {
 
     /// The longest time without a success before `end`, in ms.
     pub fn longest_gap(&self, end: Duration) -> u64 {
-        let (mut longest, mut gap) = (0, 0);
+        let mut longest = 0;
+        let mut gap = 0;
         for count in self.until(end) {
             gap = if count == 0 { gap + 1 } else { 0 };
             longest = longest.max(gap);

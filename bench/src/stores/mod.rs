@@ -106,7 +106,8 @@ pub trait Store: Send + Sync {
 
     /// Shows the value of the key that has `rank` smaller keys to `see`; false if there is none.
     fn nth(&self, rank: u64, see: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        let (mut skipped, mut found) = (0, false);
+        let mut skipped = 0;
+        let mut found = false;
         self.scan(scan::MIN_KEY, Direction::Ascending, &mut |_, value| {
             if skipped < rank {
                 skipped += 1;
@@ -208,7 +209,8 @@ mod tests {
 
     fn check_order(name: &str) {
         let dir = tempfile::tempdir().unwrap();
-        let (durability, index) = (Durability::Os, Index::Ordered);
+        let durability = Durability::Os;
+        let index = Index::Ordered;
         let store = open(name, dir.path(), Options { durability, cache: 32 << 20, index }).unwrap();
         for key in [b"d", b"b", b"a", b"c"] {
             store.set(key, key).unwrap();

@@ -57,10 +57,12 @@ fn beside_compactions(
     bench: &Bench<'_>,
     store: &dyn Store,
 ) -> Result<((Phase, Phase), u64, Duration)> {
-    let (done, started) = (AtomicBool::new(false), AtomicBool::new(false));
+    let done = AtomicBool::new(false);
+    let started = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let compactor = scope.spawn(|| -> Result<(u64, Duration)> {
-            let (mut count, begin) = (0, Instant::now());
+            let mut count = 0;
+            let begin = Instant::now();
             while !done.load(Ordering::Relaxed) {
                 started.store(true, Ordering::Relaxed);
                 store.compact()?;
@@ -95,7 +97,8 @@ fn pair(bench: &Bench<'_>, store: &dyn Store, go: &AtomicBool) -> Result<(Phase,
 }
 
 fn reader<'a>(bench: &'a Bench<'_>, store: &'a dyn Store) -> impl FnMut(u64) -> Result<bool> + 'a {
-    let (mut rng, mut key) = (Rng::with_seed(3), Vec::new());
+    let mut rng = Rng::with_seed(3);
+    let mut key = Vec::new();
     move |_| checked_get(bench, store, rng.u64(..bench.keys), &mut key)
 }
 
@@ -104,7 +107,9 @@ pub fn writer<'a>(
     bench: &'a Bench<'_>,
     store: &'a dyn Store,
 ) -> impl FnMut(u64) -> Result<bool> + 'a {
-    let (mut rng, mut key, mut value) = (Rng::with_seed(4), Vec::new(), Vec::new());
+    let mut rng = Rng::with_seed(4);
+    let mut key = Vec::new();
+    let mut value = Vec::new();
     move |n| {
         let i = rng.u64(..bench.keys);
         store.set(bench.data.key(i, &mut key), bench.data.value(i, n as u32, &mut value))?;

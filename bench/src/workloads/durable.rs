@@ -24,8 +24,10 @@ pub fn run(bench: &Bench<'_>, writers: usize, say: Say<'_>) -> Result<()> {
         let plan = Plan::every_op(writers, bench.task.settings.seconds);
         let phase = plan.run(|thread| {
             let mut rng = Rng::with_seed((run * writers + thread) as u64);
-            let (mut key, mut value) = (Vec::new(), Vec::new());
-            let (store, acknowledged) = (&store, &acknowledged);
+            let mut key = Vec::new();
+            let mut value = Vec::new();
+            let store = &store;
+            let acknowledged = &acknowledged;
             move |n| {
                 let i = rng.u64(..bench.keys);
                 let value = bench.data.value(i, n as u32, &mut value);

@@ -10,7 +10,8 @@ pub fn run(bench: &Bench<'_>, say: Say<'_>) -> Result<()> {
     let store = bench.open(Durability::Os)?;
     let plan = Plan { ops: bench.keys, ..Plan::sampled(1, bench.task.settings.limit) };
     let phase = plan.run(|_| {
-        let (mut key, mut value) = (Vec::new(), Vec::new());
+        let mut key = Vec::new();
+        let mut value = Vec::new();
         let store = &store;
         move |i| {
             store.set(bench.data.key(i, &mut key), bench.data.value(i, 0, &mut value))?;

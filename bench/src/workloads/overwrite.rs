@@ -43,7 +43,8 @@ fn overwriter<'a>(
     bench: &'a Bench<'_>,
     store: &'a dyn Store,
 ) -> impl FnMut(u64) -> Result<bool> + 'a {
-    let (mut key, mut value) = (Vec::new(), Vec::new());
+    let mut key = Vec::new();
+    let mut value = Vec::new();
     let orders: Vec<_> = (1..=ROUNDS).map(|version| bench.order(version)).collect();
     move |n| {
         let round = (n / bench.keys) as usize;

@@ -60,7 +60,9 @@ impl Plan {
         std::thread::scope(|scope| {
             let threads: Vec<_> = (0..self.threads)
                 .map(|thread| {
-                    let (make, start, stop) = (&make, &start, &stop);
+                    let make = &make;
+                    let start = &start;
+                    let stop = &stop;
                     scope.spawn(move || {
                         let op = make(thread);
                         start.wait();
@@ -73,9 +75,11 @@ impl Plan {
                 })
                 .collect();
             start.wait();
-            let (cpu, begin) = (Cpu::now(), Instant::now());
+            let cpu = Cpu::now();
+            let begin = Instant::now();
             let shares: Vec<_> = threads.into_iter().map(|thread| thread.join()).collect();
-            let (elapsed, cpu) = (begin.elapsed(), Cpu::now() - cpu);
+            let elapsed = begin.elapsed();
+            let cpu = Cpu::now() - cpu;
             let mut phase = Phase { ops: 0, hits: 0, elapsed, cpu, latency: Latency::new() };
             for share in shares {
                 phase.add(&share.map_err(|_| "a thread panicked")??);

@@ -13,7 +13,9 @@ pub fn count(bench: &Bench<'_>, length: u64, say: Say<'_>) -> Result<()> {
     let store = bench.open_filled()?;
     bench.repeat(say, |seconds, run| {
         let phase = Plan::sampled(1, seconds).run(|_| {
-            let (mut rng, mut from, mut to) = (Rng::with_seed(run), Vec::new(), Vec::new());
+            let mut rng = Rng::with_seed(run);
+            let mut from = Vec::new();
+            let mut to = Vec::new();
             let store = &store;
             move |_| {
                 let first = rng.u64(..=bench.keys - length);

@@ -26,7 +26,8 @@ pub fn write_until_killed(bench: &Bench<'_>, store: &dyn Store, say: Say<'_>) ->
     store.sync()?;
     say(&Message::Ready);
     let mut rng = Rng::with_seed(1);
-    let (mut key, mut value) = (Vec::new(), Vec::new());
+    let mut key = Vec::new();
+    let mut value = Vec::new();
     loop {
         let i = rng.u64(..bench.keys);
         let value = bench.data.value(i, ROUNDS + 1, &mut value);
@@ -39,10 +40,12 @@ pub fn measure(bench: &Bench<'_>, synced: u32, say: Say<'_>) -> Result<()> {
     if bench.task.settings.cold {
         evict(&bench.task.dir)?;
     }
-    let (cpu, begin) = (Cpu::now(), Instant::now());
+    let cpu = Cpu::now();
+    let begin = Instant::now();
     let store = bench.open(Durability::Os)?;
     let found = checked_get(bench, &*store, bench.keys / 2, &mut Vec::new())?;
-    let (elapsed, cpu) = (begin.elapsed(), Cpu::now() - cpu);
+    let elapsed = begin.elapsed();
+    let cpu = Cpu::now() - cpu;
     if !found {
         return Err("the first key asked for was synced and is lost".into());
     }

@@ -113,7 +113,8 @@ fn scanner<'a>(
     scan: Scan,
     seed: u64,
 ) -> impl FnMut(u64) -> Result<bool> + 'a {
-    let (mut rng, mut key) = (Rng::with_seed(seed), Vec::new());
+    let mut rng = Rng::with_seed(seed);
+    let mut key = Vec::new();
     move |_| {
         let smallest = rng.u64(..=bench.keys - scan.length);
         scan.read(bench, store, smallest, &mut key)?;
@@ -135,7 +136,8 @@ impl Scan {
             Direction::Ascending => smallest,
             Direction::Descending => greatest,
         };
-        let (mut read, mut good) = (0, 0);
+        let mut read = 0;
+        let mut good = 0;
         store.scan(bench.data.key(first, key), self.direction, &mut |_, value| {
             let expected = match self.direction {
                 Direction::Ascending => smallest + read,

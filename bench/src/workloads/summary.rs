@@ -45,7 +45,8 @@ fn load(bench: &Bench<'_>, store: &dyn Store) -> Result<f64> {
     let order = &bench.order(0);
     let plan = Plan { ops: bench.keys, ..Plan::sampled(1, bench.task.settings.limit) };
     let phase = plan.run(|_| {
-        let (mut key, mut value) = (Vec::new(), Vec::new());
+        let mut key = Vec::new();
+        let mut value = Vec::new();
         move |place| {
             let i = order.at(place);
             store.set(bench.data.key(i, &mut key), bench.data.value(i, 0, &mut value))?;

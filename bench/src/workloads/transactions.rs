@@ -33,7 +33,8 @@ pub fn run(
         new
     };
     let phase = Plan::sampled(threads, bench.task.settings.seconds).run(|thread| {
-        let (mut rng, store) = (Rng::with_seed(thread as u64), &store);
+        let mut rng = Rng::with_seed(thread as u64);
+        let store = &store;
         let mut chosen = vec![Vec::new(); CHANGED_KEYS];
         move |_| {
             for key in &mut chosen {

@@ -36,7 +36,8 @@ pub fn phase(
         let seed = (run * plan.threads + thread) as u64;
         let drawn = zipf_numbers(bench.keys, seed);
         let mut rng = Rng::with_seed(!seed);
-        let (mut key, mut value) = (Vec::new(), Vec::new());
+        let mut key = Vec::new();
+        let mut value = Vec::new();
         move |n| {
             let i = u64::from(drawn[n as usize % drawn.len()]);
             if rng.u64(..100) < reads {

@@ -53,7 +53,8 @@ fn mix<'a>(
 ) -> impl FnMut(u64) -> Result<bool> + 'a {
     let popular = zipf_numbers(bench.keys, seed);
     let mut rng = Rng::with_seed(!seed);
-    let (mut key, mut value) = (Vec::new(), Vec::new());
+    let mut key = Vec::new();
+    let mut value = Vec::new();
     move |n| {
         if rng.u64(..100) < SCANS {
             let first = 2 * u64::from(popular[n as usize % popular.len()]);
@@ -82,7 +83,9 @@ fn checked_scan(
     length: u64,
     key: &mut Vec<u8>,
 ) -> Result<()> {
-    let (mut read, mut expected, mut good) = (0, first..=first, true);
+    let mut read = 0;
+    let mut expected = first..=first;
+    let mut good = true;
     store.scan(bench.data.key(first, key), Direction::Ascending, &mut |_, value| {
         let number = Data::number(value).unwrap_or(u64::MAX);
         good &= expected.contains(&number);

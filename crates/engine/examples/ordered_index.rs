@@ -101,7 +101,8 @@ fn median(numbers: std::ops::Range<u64>, mut work: impl FnMut(u64)) -> f64 {
     let mut steps = Vec::new();
     let mut from = numbers.start;
     while from < numbers.end {
-        let (start, to) = (now(), (from + STEP).min(numbers.end));
+        let start = now();
+        let to = (from + STEP).min(numbers.end);
         (from..to).for_each(&mut work);
         steps.push((now() - start).as_nanos() as f64 / (to - from) as f64);
         from = to;
@@ -144,8 +145,10 @@ fn measure(directory: &Path, name: &str, order: Order, records: u64) -> Result<(
         seen = u64::from(log.0[(record * RECORD) as usize + 50]);
     });
     show("for comparison: one read of the log", look, "ns", None);
-    let (tree, most) = (Tree::new(), records * 9 / 10);
-    let (half, start) = (records / 2, now());
+    let tree = Tree::new();
+    let most = records * 9 / 10;
+    let half = records / 2;
+    let start = now();
     median(0..half, |number| insert(&tree, &log, order, number..number + 1));
     show(
         "load, single, first half, mean",
@@ -170,7 +173,8 @@ fn measure(directory: &Path, name: &str, order: Order, records: u64) -> Result<(
     let random = |number: u64| scattered(number) % records;
     let searches = 0..records / 10;
     let found = median(searches.clone(), |number| {
-        let (key, location) = (key(order, random(number)), location(random(number)));
+        let key = key(order, random(number));
+        let location = location(random(number));
         assert!(view.contains(&key, location));
     });
     show("search, without the record", found, "ns", Some(250.0));

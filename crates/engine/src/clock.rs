@@ -213,7 +213,8 @@ impl ExpiryClock {
         }
         // Keys that this node showed as expired before it stopped remain expired, unless its clock
         // was wrong.
-        let (running, recorded) = (self.running().0, self.recorded.load(Ordering::Relaxed));
+        let running = self.running().0;
+        let recorded = self.recorded.load(Ordering::Relaxed);
         let is_plausible = recorded <= running + LEAD.as_millis() as u64;
         self.latest.store(if is_plausible { recorded } else { running }, Ordering::Relaxed);
         self.is_set.store(true, Ordering::Release);
@@ -294,7 +295,8 @@ impl ExpiryClock {
         if !self.is_set() {
             return false;
         }
-        let (now, lead) = (self.now().0, LEAD.as_millis() as u64);
+        let now = self.now().0;
+        let lead = LEAD.as_millis() as u64;
         // After an unclean stop the clock may stand still. Then the recorded time must not advance
         // further.
         let running = self.running().0.min(self.limit());

@@ -190,7 +190,8 @@ impl Compactor {
         })?;
         let mut survivors = self.maintenance.lock();
         let newest = self.segments.all().last().map(|segment| segment.id);
-        let (mut done, mut copied) = (Compacted::default(), 0);
+        let mut done = Compacted::default();
+        let mut copied = 0;
         while self.has_much_stale() && copied <= written {
             let Some(victim) =
                 Survey::of(&self.segments).choose(self, survivors.output(), Effort::Idle, newest)
@@ -242,8 +243,10 @@ impl Compactor {
         let mut survivors = self.maintenance.lock();
         self.count_originals_as_stale();
         let newest = self.segments.all().last().map(|segment| segment.id);
-        let (mut done, mut state) = (Compacted::default(), Progress::default());
-        let (mut too_large, mut full) = (Vec::new(), None);
+        let mut done = Compacted::default();
+        let mut state = Progress::default();
+        let mut too_large = Vec::new();
+        let mut full = None;
         while !self.signals.is_stopping() {
             let survey = Survey::of(&self.segments).without(&too_large);
             let Some(victim) = survey.choose(self, None, Effort::Full, newest) else { break };
@@ -323,7 +326,8 @@ impl Compactor {
 
 /// 0 at the point where compaction starts, 1 when half of the log is stale.
 fn urgency(stale: u64, total: u64, trigger: u8) -> f64 {
-    let (share, trigger) = (stale as f64 / total.max(1) as f64, f64::from(trigger) / 100.0);
+    let share = stale as f64 / total.max(1) as f64;
+    let trigger = f64::from(trigger) / 100.0;
     let urgency = if trigger < 0.5 { (share - trigger) / (0.5 - trigger) } else { 1.0 };
     urgency.clamp(0.0, 1.0)
 }

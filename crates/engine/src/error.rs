@@ -345,7 +345,8 @@ fn store_argument(file: &Path) -> String {
 /// Formats a size, for example `24.00 MiB`.
 fn readable(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
-    let (mut size, mut unit) = (bytes as f64 / 1024.0, 0);
+    let mut size = bytes as f64 / 1024.0;
+    let mut unit = 0;
     while size >= 1024.0 && unit + 1 < UNITS.len() {
         (size, unit) = (size / 1024.0, unit + 1);
     }

@@ -86,7 +86,8 @@ impl Sweep {
             return;
         }
         let keyspaces = expirer.contents.keyspaces.all();
-        let (mut parts, mut keys) = (0, 0);
+        let mut parts = 0;
+        let mut keys = 0;
         while parts < PARTS_A_ROUND || (self.pass == Pass::First && keys < KEYS_A_FIRST_ROUND) {
             parts += 1;
             // The keyspace may have been dropped since the last round.
@@ -127,7 +128,8 @@ impl Expirer {
         if !self.soon.is_near(deadline) {
             return;
         }
-        let (keyspace, guard) = (change.keyspace, pin());
+        let keyspace = change.keyspace;
+        let guard = pin();
         let key =
             match self.contents.keyspaces.get(keyspace, &guard).map(|keyspace| &keyspace.index) {
                 Some(KeyIndex::Hashed(_)) => ExpiringKey::Hashed {
@@ -179,7 +181,8 @@ impl Expirer {
         let began_in = self.watching.period();
         let keyspaces = self.contents.keyspaces.all();
         let sweep = |keyspace: &Arc<KeyspaceState>| -> u64 {
-            let (mut removed, mut next) = (0, Some(0));
+            let mut removed = 0;
+            let mut next = Some(0);
             while let Some(part) = next {
                 let swept = self.sweep_part(keyspace, part);
                 (removed, next) = (removed + swept.removed, swept.next);
@@ -193,7 +196,9 @@ impl Expirer {
 
     /// Removes the expired keys of a part, and notes those that expire soon.
     fn sweep_part(&self, keyspace: &KeyspaceState, part: u64) -> Swept {
-        let (guard, number, mut swept) = (pin(), keyspace.number, Swept::default());
+        let guard = pin();
+        let number = keyspace.number;
+        let mut swept = Swept::default();
         match &keyspace.index {
             KeyIndex::Hashed(index) => {
                 let Some(table) = TableNumber::new(part as usize) else { return swept };

@@ -233,7 +233,8 @@ pub fn operations(bytes: &[u8]) {
     let mut map = BTreeMap::new();
     let mut store = KvStore::open_with(DIRECTORY, options(&disk)).expect("an empty machine");
     for step in bytes.chunks_exact(3).take(400) {
-        let (key, value) = (vec![step[1] % 16; 1 + usize::from(step[1] / 16)], step[2]);
+        let key = vec![step[1] % 16; 1 + usize::from(step[1] / 16)];
+        let value = step[2];
         let value = vec![value; usize::from(value) * usize::from(step[1] % 8)];
         let done = match step[0] % 16 {
             0..=5 => store.set(&key, &value).map(|()| _ = map.insert(key, value)),

@@ -403,7 +403,8 @@ mod tests {
         let mut bytes = Vec::new();
         let mut expected = Vec::new();
         for (i, length) in [CHUNK - 100, 3 * CHUNK, 10, 0, CHUNK, 7].into_iter().enumerate() {
-            let (key, value) = (i.to_string(), "v".repeat(length));
+            let key = i.to_string();
+            let value = "v".repeat(length);
             let fields = serde_json::json!({ "cmd": "Set", "key": key, "value": value });
             serde_json::to_writer(&mut bytes, &fields).unwrap();
             bytes.push(b'\n');

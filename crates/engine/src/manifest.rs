@@ -185,7 +185,8 @@ impl Manifest {
                 _ => return corrupt(at + 24, "a segment's role is not known"),
             };
             let state = if bytes[at + 25] == 0 { State::Open } else { State::Sealed };
-            let (id, born) = (SegmentId(field(at)), Sequence(field(at + 16)));
+            let id = SegmentId(field(at));
+            let born = Sequence(field(at + 16));
             segments.push(SegmentEntry { id, synced: field(at + 8), born, role, state });
         }
         let ids = segments.iter().map(|segment| segment.id.0).chain([field(32)]);
@@ -309,7 +310,8 @@ mod tests {
 
     fn with_keyspace() -> Manifest {
         let mut manifest = sample();
-        let (kind, number) = (KeyspaceKind::Hashed, Some(KeyspaceNumber(1)));
+        let kind = KeyspaceKind::Hashed;
+        let number = Some(KeyspaceNumber(1));
         manifest.keyspaces.create("events", kind, number, Sequence(7)).unwrap();
         manifest
     }

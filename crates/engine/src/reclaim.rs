@@ -381,12 +381,14 @@ mod tests {
         const ACTIONS: usize = 20_000;
         let ran = Arc::new(AtomicUsize::new(0));
         let reader = pin();
-        let ((all_deferred, deferred), (leave, left)) = (mpsc::channel(), mpsc::channel());
+        let (all_deferred, deferred) = mpsc::channel();
+        let (leave, left) = mpsc::channel();
         let retiring = {
             let ran = Arc::clone(&ran);
             thread::Builder::new().stack_size(256 << 10).spawn(move || {
                 for _ in 0..ACTIONS {
-                    let (ran, place) = (Arc::clone(&ran), Published::new(1));
+                    let ran = Arc::clone(&ran);
+                    let place = Published::new(1);
                     defer(&pin(), move || {
                         place.replace(None, &pin());
                         ran.fetch_add(1, Ordering::SeqCst);

@@ -218,7 +218,8 @@ pub fn encode_as(
 ) {
     assert!(record.key.len() <= MAX_KEY_LENGTH);
     assert!(record.value.len() <= MAX_VALUE_LENGTH);
-    let (value, mut lengths) = (compressed.unwrap_or(record.value), record.value.len() as u32);
+    let value = compressed.unwrap_or(record.value);
+    let mut lengths = record.value.len() as u32;
     let length = encoded_length(record.key.len(), value.len(), record.expires_at) as usize;
     let start = out.len();
     out.reserve(length);
@@ -325,7 +326,8 @@ impl Header {
         {
             return Err(Malformed::Field("keyspace"));
         }
-        let (mut value_length, mut stored_length) = (u32_at(bytes, 16), u32_at(bytes, 16));
+        let mut value_length = u32_at(bytes, 16);
+        let mut stored_length = u32_at(bytes, 16);
         let is_valid = match kind {
             Kind::Remove => value_length == 0,
             Kind::Deadline => value_length as usize == ValuePlace::LENGTH,
@@ -450,7 +452,8 @@ impl Header {
         if (self.key_length, self.stored_length as usize) != (key.len(), value.len()) {
             return None;
         }
-        let (key_range, value_start) = (self.key_range(), self.key_range().end);
+        let key_range = self.key_range();
+        let value_start = self.key_range().end;
         bytes.get_mut(key_range)?.copy_from_slice(key);
         let (value_bytes, padding) =
             bytes.get_mut(value_start..)?.split_at_mut_checked(value.len())?;

@@ -135,7 +135,8 @@ impl Snapshots {
         if self.limits.has_ended(newest) {
             return false;
         }
-        let (segment, bytes) = (Arc::clone(segment), segment.file().length());
+        let bytes = segment.file().length();
+        let segment = Arc::clone(segment);
         state.kept.push(Kept { segment, newest, bytes });
         true
     }

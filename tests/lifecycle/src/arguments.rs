@@ -51,7 +51,9 @@ fn expand_word(word: &str, model: u16) -> Result<Words> {
 
 pub fn document(count: usize) -> String {
     let members: Vec<_> = (0..count).map(|at| format!("\"m{at}\":{at}")).collect();
-    let (members, items, text) = (members.join(","), "1,0.5,".repeat(count / 2), "é".repeat(count));
+    let members = members.join(",");
+    let items = "1,0.5,".repeat(count / 2);
+    let text = "é".repeat(count);
     format!(r#"{{"id":3,"n":2,"t":true,"s":"{text}","l":[{items}2],"o":{{{members}}}}}"#)
 }
 

@@ -104,8 +104,8 @@ impl Contents {
         if differences.is_empty() {
             return Ok(());
         }
-        let (count, first) =
-            (differences.len(), differences[..differences.len().min(4)].join("\n"));
+        let count = differences.len();
+        let first = differences[..differences.len().min(4)].join("\n");
         fault(format!(
             "{name} differs from the model ({count} of {} keys)\n{first}",
             self.keys.len()
@@ -122,7 +122,8 @@ impl Contents {
                 (Some(wanted), None) => Some(format!("the {} is missing", wanted.kind)),
                 (None, _) => Some("the model lacks this key".into()),
             };
-            let (database, key) = (name.0, name.1.escape_ascii());
+            let database = name.0;
+            let key = name.1.escape_ascii();
             lines.extend(difference.map(|it| format!("database {database}, key {key}: {it}")));
         }
         if self.libraries != found.libraries {
@@ -140,7 +141,8 @@ impl Entry {
         if self.kind != found.kind {
             return Some(format!("wanted a {}, found a {}", self.kind, found.kind));
         }
-        let (ours, theirs) = (&found.elements, &self.elements);
+        let ours = &found.elements;
+        let theirs = &self.elements;
         let count = ours.len().max(theirs.len());
         if let Some(at) = (0..count).find(|&at| ours.get(at) != theirs.get(at)) {
             return Some(format!(
@@ -152,7 +154,8 @@ impl Entry {
             ));
         }
         self.deadlines.keys().chain(found.deadlines.keys()).find_map(|field| {
-            let (wanted, found) = (self.deadlines.get(field), found.deadlines.get(field));
+            let wanted = self.deadlines.get(field);
+            let found = found.deadlines.get(field);
             let is_near = wanted.zip(found).is_some_and(|(wanted, found)| {
                 !tolerance.exact.contains(wanted)
                     && u128::from(wanted.abs_diff(*found)) <= tolerance.others.as_millis()
@@ -288,7 +291,8 @@ fn stream_elements(stream: &Value) -> Vec<String> {
         lines.push(format!("{name} {number}"));
     }
     for group in stream.field("groups").elements() {
-        let (name, last) = (text(group.field("name")), text(group.field("last-delivered-id")));
+        let name = text(group.field("name"));
+        let last = text(group.field("last-delivered-id"));
         lines.push(format!("group {name} at {last}"));
         for pending in group.field("pending").elements() {
             if let [id, consumer, _, count] = pending.elements() {

@@ -41,7 +41,8 @@ impl Coverage {
         let settings = items.len();
         let needs = |event: &Event| event.needs.iter().map(|it| it.to_string()).collect();
         items.extend(EVENTS.iter().map(|event| (event.name.to_owned(), needs(event))));
-        let (mut possible, mut impossible) = (BTreeSet::new(), BTreeSet::new());
+        let mut possible = BTreeSet::new();
+        let mut impossible = BTreeSet::new();
         for (at, first) in items.iter().enumerate() {
             for second in &items[settings.min(at + 1)..] {
                 let conditions: Vec<&str> =
@@ -76,7 +77,8 @@ impl Coverage {
     pub fn summary(&self) -> String {
         let line = |(at, name)| {
             let count = |set: &BTreeSet<Pair>| set.iter().filter(|pair| kind(pair) == at).count();
-            let (possible, impossible) = (count(&self.possible), count(&self.impossible));
+            let possible = count(&self.possible);
+            let impossible = count(&self.impossible);
             let covered = possible - count(&self.missing);
             format!(
                 "{name:<20} {covered} of {possible} pairs covered; {impossible} more are impossible\n"

@@ -85,7 +85,8 @@ impl<'a> Generator<'a> {
             self.copies(&mut lines);
         }
         for _ in 0..self.random.usize(1..5) {
-            let (family, count) = (self.pick(&self.families.clone()), self.pick(&[3, 10, 10, 60]));
+            let family = self.pick(&self.families.clone());
+            let count = self.pick(&[3, 10, 10, 60]);
             self.burst(family, count, &mut lines);
             for (family, rarity) in [("soon", 4), ("server", 10), ("huge", 40)] {
                 if self.random.u8(..rarity) == 0 {
@@ -101,7 +102,8 @@ impl<'a> Generator<'a> {
 
     /// Commands on one type, without short deadlines.
     pub fn few_commands(&mut self) -> Vec<String> {
-        let (family, mut lines) = (self.pick(&TYPES), Vec::new());
+        let family = self.pick(&TYPES);
+        let mut lines = Vec::new();
         self.burst(family, 6, &mut lines);
         lines
     }
@@ -130,7 +132,8 @@ impl<'a> Generator<'a> {
         (self.family, self.tag) =
             (self.pick(&["zset", "zset", "hash", "set", "list"]), self.pick(&TAGS));
         self.large = self.pick(&[1500, 5000]);
-        let (family, tag) = (self.family, self.tag);
+        let family = self.family;
+        let tag = self.tag;
         lines.push("SELECT 0".into());
         lines.push(self.fill(&format!("RESTORE large 0 {family}-dump REPLACE")));
         // The filler decides where in the copy a batch becomes full.
@@ -178,7 +181,9 @@ impl<'a> Generator<'a> {
     }
 
     fn argument(&mut self, word: &str) -> String {
-        let (tag, large, from) = (self.tag, self.large, self.pick(&[0, 0, 3, 100]));
+        let tag = self.tag;
+        let large = self.large;
+        let from = self.pick(&[0, 0, 3, 100]);
         let mut number = |end: usize| self.random.usize(..end);
         match word {
             "key" => {

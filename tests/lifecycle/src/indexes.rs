@@ -269,7 +269,8 @@ fn read(model: &mut Client) -> Result<(Vec<Hash>, Documents)> {
     };
     let number = |value: &Value| value.text()?.parse::<f64>().ok();
     let bytes = |value: &Value| value.bytes().unwrap_or_default().to_vec();
-    let (mut hashes, mut documents) = (Vec::new(), Documents::new());
+    let mut hashes = Vec::new();
+    let mut documents = Documents::new();
     // Keys of other types give errors.
     let fields = model.pipeline(&each(&format!("HMGET ? {FIELDS}")))?;
     let ids = model.pipeline(&each("JSON.GET ? .id"))?;

@@ -38,7 +38,8 @@ impl Scenario for Procedure {
 
     /// Removes steps and the commands of writes, as long as the last step fails in the same way.
     fn shrink(&self, programs: &Programs, report: Report, time: Duration) -> (Procedure, Report) {
-        let (kind, end) = (kind_of(&report), Instant::now() + time);
+        let kind = kind_of(&report);
+        let end = Instant::now() + time;
         let mut short = self.clone();
         short.steps.truncate(report.steps);
         let mut smallest_report = report;

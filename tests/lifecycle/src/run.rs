@@ -99,7 +99,8 @@ pub fn run_once(
 impl Scenario for Script {
     fn play(&self, programs: &Programs, root: &Path, steps: &mut usize) -> Result<String> {
         let mut world = World::start(programs, &self.configuration, root)?;
-        let (mut filters, mut indexes) = (Filters::default(), Indexes::default());
+        let mut filters = Filters::default();
+        let mut indexes = Indexes::default();
         for step in &self.steps {
             *steps += 1;
             let mut play_step = || {
@@ -122,7 +123,8 @@ impl Scenario for Script {
         let last = |script: &Script, steps: usize| {
             Some(script.steps.get(steps.checked_sub(1)?)?.event.name)
         };
-        let (event, end) = (last(&script, report.steps), Instant::now() + time);
+        let event = last(&script, report.steps);
+        let end = Instant::now() + time;
         let mut smallest_report = report;
         let script = reduce(script, |candidate| {
             if Instant::now() > end || !candidate.is_possible() {

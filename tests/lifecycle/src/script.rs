@@ -72,7 +72,8 @@ type Block<'t> = (&'t str, Vec<String>);
 
 /// The settings and the steps of a script or a procedure.
 pub fn parse_blocks(text: &str) -> Result<(Configuration, Vec<Block<'_>>), String> {
-    let (mut configuration, mut blocks) = (Configuration::default(), Vec::<Block<'_>>::new());
+    let mut configuration = Configuration::default();
+    let mut blocks = Vec::<Block<'_>>::new();
     for line in text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
         if let Some(assignments) = line.strip_prefix("settings") {
             assignments.split_whitespace().try_for_each(|it| configuration.set(it))?;

@@ -246,7 +246,9 @@ pub fn write_to_both(target: &Endpoint, model: u16, lines: &[String]) -> Result<
     for ((command, reply), wanted) in commands.iter().zip(replies).zip(wanted) {
         if matches!(reply, Value::Error(_)) != matches!(wanted, Value::Error(_)) {
             let shown = Value::Array(command.iter().take(3).cloned().map(Value::Bulk).collect());
-            let (shown, wanted, reply) = (text(&shown), text(&wanted), text(&reply));
+            let shown = text(&shown);
+            let wanted = text(&wanted);
+            let reply = text(&reply);
             return fault(format!("{shown}: wanted {wanted:.200}, found {reply:.200}"));
         }
     }

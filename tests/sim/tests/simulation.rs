@@ -20,7 +20,8 @@ fn clean(seed: u64) -> Outcome {
 
 fn repeat(seed: u64) -> u64 {
     let other = std::thread::spawn(move || clean(seed));
-    let (first, second) = (clean(seed), other.join().expect("the seed is clean"));
+    let first = clean(seed);
+    let second = other.join().expect("the seed is clean");
     assert_eq!((first.trace, first.events), (second.trace, second.events), "seed {seed}");
     assert!(first.committed > 10 && first.leaders > 0 && first.calls.1 > 10);
     first.trace

@@ -114,7 +114,8 @@ fn several(rest: &mut impl BufRead, count: i64) -> io::Result<Vec<Reply>> {
 #[test]
 fn replies_are_taken_one_by_one_once_they_are_whole() {
     let whole = b"+OK\r\n*3\r\n:1\r\n$2\r\nab\r\n$-1\r\n%1\r\n+a\r\n_\r\n-ERR no\r\n";
-    let (mut bytes, mut taken) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut taken = Vec::new();
     for byte in whole {
         bytes.push(*byte);
         taken.extend(take(&mut bytes));

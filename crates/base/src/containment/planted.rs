@@ -13,6 +13,7 @@ static FILE: LazyLock<Option<PathBuf>> =
 
 pub(crate) fn fire(subject: &dyn Display) {
     let Some(file) = &*FILE else { return };
-    let (lines, subject) = (std::fs::read_to_string(file).unwrap_or_default(), subject.to_string());
+    let lines = std::fs::read_to_string(file).unwrap_or_default();
+    let subject = subject.to_string();
     assert!(!lines.lines().any(|line| subject.starts_with(line)), "planted panic");
 }

@@ -79,7 +79,8 @@ impl MetaGroup {
     /// Replaces the known topology by a newer one.
     pub(crate) fn note_topology(&self, topology: Topology) {
         // A node that was lost during the finalization has not confirmed the version, and may be too old.
-        let (release, version) = (self.context.options.newest_version, topology.version());
+        let release = self.context.options.newest_version;
+        let version = topology.version();
         if release < version {
             let too_old = aryavarth_topology::Error::ReleaseTooOld { release, cluster: version };
             return self.context.host.shutdown(too_old.into());
@@ -210,7 +211,8 @@ impl MetaGroup {
         let mut awaited = Vec::new();
         for node in topology.nodes().map(|node| node.id).filter(|node| *node != self.knowledge.id())
         {
-            let (peers, request) = (Arc::clone(&self.peers), Arc::clone(&request));
+            let peers = Arc::clone(&self.peers);
+            let request = Arc::clone(&request);
             let sent = spawn(async move { peers.ask(node, &request, FAILURE_TIMEOUT).await });
             if self.knowledge.lock().is_reachable(node) {
                 awaited.push(sent);

@@ -291,7 +291,8 @@ impl ClusterNode {
     async fn join_or_found(&self, requests: mpsc::Receiver<InitRequest>) -> Result<(), NodeError> {
         self.release_peer_address().await;
         let options = &self.context.options;
-        let (data_dir, has_keys) = (&options.data_dir, self.has_keys());
+        let data_dir = &options.data_dir;
+        let has_keys = self.has_keys();
         let identity_file = joining::once_there_is_room(|| match IdentityFile::read(data_dir)? {
             Some(identity_file) => Ok(identity_file),
             None => {

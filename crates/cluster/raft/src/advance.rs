@@ -43,7 +43,8 @@ impl<D: Clone> Raft<D> {
     }
 
     fn save_vote(&mut self) {
-        let (old, new) = (self.vote, self.library.vote());
+        let old = self.vote;
+        let new = self.library.vote();
         // raft-rs forgets a silent leader. The disk keeps it, for the promise after a restart.
         if new == old || (new.term == old.term && matches!(old.choice, Choice::Leader(_))) {
             return;
@@ -98,7 +99,8 @@ impl<D: Clone> Raft<D> {
 
     /// Appends at least one entry, in place of any entries from its index on.
     pub(crate) fn append(&mut self, entries: Vec<Entry<D>>) {
-        let (log, first) = (self.library.log_mut(), entries[0].id);
+        let log = self.library.log_mut();
+        let first = entries[0].id;
         if first.index < log.end() {
             assert!(self.leading.is_none(), "a leader replaces its entry at {first}");
             log.truncate(first.index);

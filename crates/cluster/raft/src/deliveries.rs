@@ -43,8 +43,8 @@ impl<D: Clone> Raft<D> {
     /// On the leader: keeps one follower for each other member.
     pub(crate) fn update_followers(&mut self) {
         let Some(leader) = &mut self.leading else { return };
-        let (members, since) =
-            (self.library.log().members().addresses(), self.outputs.next_request);
+        let members = self.library.log().members().addresses();
+        let since = self.outputs.next_request;
         leader.followers.retain(|node, _| members.contains_key(node));
         for node in members.keys().filter(|node| **node != self.library.node()) {
             leader.followers.entry(*node).or_insert_with(|| Follower::new(since, self.now));
@@ -68,7 +68,8 @@ impl<D: Clone> Raft<D> {
 
     fn delivery(&self, to: NodeId) -> Option<Delivery> {
         let follower = self.follower(to).filter(|it| self.now >= it.paused_until)?;
-        let (end, in_flight) = (self.log().end(), follower.in_flight.len());
+        let end = self.log().end();
+        let in_flight = follower.in_flight.len();
         let entries = |indexes| Delivery::Entries { to, term: self.vote.term, indexes };
         match self.library.flow(to)? {
             Flow::Snapshot => follower.snapshot.is_none().then_some(Delivery::Snapshot { to }),
@@ -132,7 +133,9 @@ impl<D: Clone> Raft<D> {
 
     /// On the leader: processes the answer of a follower.
     pub(crate) fn note_answer(&mut self, ticket: Ticket, answer: Response) {
-        let (to, now, last_committed) = (ticket.to, self.now, self.last_committed());
+        let to = ticket.to;
+        let now = self.now;
+        let last_committed = self.last_committed();
         let follower = self.leading.as_mut().and_then(|leader| leader.followers.get_mut(&to));
         let Some(follower) = follower.filter(|it| ticket.number >= it.since) else { return };
         let ends_snapshot = follower.snapshot.take_if(|it| *it == ticket.number).is_some();

@@ -60,7 +60,8 @@ impl ElectionTimer {
         leader_lease: Duration,
         seed: u64,
     ) -> ElectionTimer {
-        let (random, campaign_at) = (fastrand::Rng::with_seed(seed), Time::default());
+        let random = fastrand::Rng::with_seed(seed);
+        let campaign_at = Time::default();
         ElectionTimer {
             node,
             timeouts,

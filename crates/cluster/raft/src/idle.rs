@@ -133,7 +133,8 @@ impl<D: Clone> Raft<D> {
     /// knows everything and has answered the last heartbeat, or is unreachable.
     pub fn idle_leader(&self) -> Option<Idle> {
         let leader = self.leading.as_ref().filter(|it| it.hindered.is_none())?;
-        let (last, lease) = (self.finished_log()?, self.timeouts.lease);
+        let last = self.finished_log()?;
+        let lease = self.timeouts.lease;
         let needs_nothing = |(node, it): (&NodeId, &Follower)| {
             let is_served = match it.was_seen_within(lease, self.now) {
                 true => it.commit_known == Some(last) && it.answered >= leader.round,
@@ -208,7 +209,9 @@ impl<D: Clone> Raft<D> {
 
     /// On the leader: a follower has accepted the renewal for `last` that was sent at `sent`.
     pub fn renewed(&mut self, follower: NodeId, last: EntryId, sent: Time) {
-        let (now, lease, is_current) = (self.now, self.timeouts.lease, last.term == self.term());
+        let now = self.now;
+        let lease = self.timeouts.lease;
+        let is_current = last.term == self.term();
         if let Some(follower) = self.follower_mut(follower).filter(|_| is_current) {
             follower.note_renewal(sent, now, lease);
         }

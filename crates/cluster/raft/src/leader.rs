@@ -208,7 +208,9 @@ impl<D: Clone> Raft<D> {
     }
 
     fn send_heartbeats(&mut self, is_due: impl Fn(&Follower) -> bool) {
-        let (from, term, reportable) = (self.node(), self.vote.term, self.reportable());
+        let from = self.node();
+        let term = self.vote.term;
+        let reportable = self.reportable();
         let Some(leader) = &mut self.leading else { return };
         for (to, follower) in leader.followers.iter_mut().filter(|(_, it)| is_due(it)) {
             let committed = reportable.min(follower.matched);
@@ -295,7 +297,8 @@ impl<D: Clone> Raft<D> {
 
     /// Asks the target to take over, once all entries are committed: then each has a known outcome.
     fn continue_transfer(&mut self) {
-        let (last, committed) = (self.log().last(), self.last_committed());
+        let last = self.log().last();
+        let committed = self.last_committed();
         if let Some(Leader { transfer: Some(transfer), followers, .. }) =
             self.leading.as_deref_mut()
             && !transfer.is_asked

@@ -35,7 +35,8 @@ pub(crate) fn lasting<D: Clone>(raft: &mut Raft<D>) -> Option<Obstacle> {
 }
 
 fn current<D: Clone>(raft: &Raft<D>) -> Option<Obstacle> {
-    let (lease, committed) = (raft.timeouts.lease, raft.last_committed());
+    let lease = raft.timeouts.lease;
+    let committed = raft.last_committed();
     let is_alive = |it: &Follower| it.was_seen_within(lease, raft.now);
     let fails = |it: &Follower| it.has_failed_for(2 * lease);
     let mut voters = raft.members().voters().filter_map(|voter| raft.follower(voter));

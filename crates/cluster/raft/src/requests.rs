@@ -23,7 +23,8 @@ pub(crate) fn is_plausible(id: EntryId) -> bool {
 impl<D: Clone> Raft<D> {
     /// Processes the request of another node.
     pub fn receive(&mut self, request: Request<D>) -> Reply {
-        let (from, term) = (request.from, request.term);
+        let from = request.from;
+        let term = request.term;
         let is_append = matches!(request.body, Body::Append { .. });
         let is_heartbeat = matches!(request.body, Body::Heartbeat { .. });
         let was_syncing = !self.is_synced(self.outputs.config_commit);

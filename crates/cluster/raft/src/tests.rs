@@ -24,7 +24,8 @@ fn member() -> Raft<()> {
 fn restarted(choice: Choice) -> Raft<()> {
     let voters = [1, 2, 3].map(|node| (NodeId(node), String::new()));
     let members = Arc::new(Membership::of_voters(&voters).unwrap());
-    let (first, last) = (EntryId::new(0, 0), EntryId::new(1, 5));
+    let first = EntryId::new(0, 0);
+    let last = EntryId::new(1, 5);
     let mut log = Log::new(None, Some((first, members)));
     log.extend_to(first);
     log.extend_to(last);
@@ -236,7 +237,8 @@ fn no_request_or_answer_causes_a_panic() {
         let mut raft = if random.bool() { leader() } else { member() };
         for _ in 0..8 {
             let mut number = || [0, 1, 2, 3, 5, 6, 7, u64::MAX][random.usize(..8)];
-            let (from, term) = (NodeId(number()), Term(number()));
+            let from = NodeId(number());
+            let term = Term(number());
             let [id, committed] =
                 [(); 2].map(|()| Some(EntryId::new(number(), number())).filter(|_| number() > 0));
             raft.campaign();
@@ -322,7 +324,8 @@ fn a_write_waits_for_a_slow_follower_but_not_for_a_snapshot_or_a_stalled_disk() 
 fn only_one_heartbeat_waits_for_the_commit_of_a_configuration() {
     let mut raft = restarted(Choice::Leader(NodeId(2)));
     let request = |body| Request { from: NodeId(2), term: Term(1), lease: LEASE, body };
-    let (id, previous) = (EntryId::new(1, 6), Some(EntryId::new(1, 5)));
+    let id = EntryId::new(1, 6);
+    let previous = Some(EntryId::new(1, 5));
     let entries = vec![Entry { id, payload: Payload::Members(Arc::clone(raft.members())) }];
     raft.receive(request(Body::Append { previous, entries, committed: None }));
     let replies = [(); 2].map(|()| {

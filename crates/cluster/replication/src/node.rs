@@ -155,7 +155,8 @@ impl Node {
         context: NodeContext,
         address: SocketAddr,
     ) -> Node {
-        let (served, stop) = (ServedReplicas::default(), watch::Sender::new(false));
+        let served = ServedReplicas::default();
+        let stop = watch::Sender::new(false);
         runtime::spawn(context.ticker.clone().run(
             Renewer::new(&context, &served),
             StallCheck::new(&context, &served),

@@ -54,7 +54,8 @@ mod tests {
 
     #[test]
     fn only_an_awaited_change_wakes() {
-        let (signal, (sender, wakes)) = (Signal::default(), std::sync::mpsc::channel());
+        let signal = Signal::default();
+        let (sender, wakes) = std::sync::mpsc::channel();
         signal.wake_with(move || sender.send(()).unwrap());
         signal.announce();
         assert_eq!(wakes.try_iter().count(), 0);

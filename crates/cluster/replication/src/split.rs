@@ -201,7 +201,8 @@ mod tests {
     /// committed. Applying the entry again creates it.
     #[test]
     fn a_crash_leaves_the_new_replica_or_makes_it_again() {
-        let (old, new) = (ShardId(1), ShardId(22));
+        let old = ShardId(1);
+        let new = ShardId(22);
         let id = EntryId { term: Term(1), index: EntryIndex(0) };
         for synced in [false, true] {
             let disk = SimDisk::new();

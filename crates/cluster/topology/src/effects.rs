@@ -163,7 +163,8 @@ mod tests {
                 match effect {
                     None => batch.push(key, Effect::Remove),
                     Some((value, tag, until)) => {
-                        let (tag, expires_at) = (ValueTag::new(*tag), until.map(UnixMillis));
+                        let tag = ValueTag::new(*tag);
+                        let expires_at = until.map(UnixMillis);
                         batch.push(key, Effect::Set { value, tag, expires_at })
                     }
                 };

@@ -114,7 +114,8 @@ impl<'v> RedisView<'v> {
             such.filter_map(|shard| shards.slots_of(shard)).map(|slots| slots.len()).sum()
         };
         let all = usize::from(Slot::COUNT);
-        let (ok, electing) = (slots(None), slots(Some(Outage::Electing)));
+        let ok = slots(None);
+        let electing = slots(Some(Outage::Electing));
         let masters = self.shards().iter().filter(|entry| !entry.slots.is_empty()).count();
         let epoch = self.topology.epoch();
         let mut text = String::new();
@@ -152,7 +153,9 @@ impl<'v> RedisView<'v> {
             Reachability::Lost => ",fail",
         };
         let link = if failure.is_empty() { "connected" } else { "disconnected" };
-        let (host, port, bus) = (node.client.host(), node.client.port(), node.peer.port());
+        let host = node.client.host();
+        let port = node.client.port();
+        let bus = node.peer.port();
         let is_number = host.parse::<std::net::IpAddr>().is_ok();
         let hostname = if is_number { String::new() } else { format!(",{host}") };
         let epoch = self.topology.epoch();

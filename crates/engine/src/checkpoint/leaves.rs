@@ -45,7 +45,8 @@ impl OrderedCopy<'_> {
     /// The leaves from `rank` on that make a block. Advances `rank`.
     fn block(&self, rank: &mut u64) -> Vec<u8> {
         // Pinned for each block, as a checkpoint may take long.
-        let (guard, mut block) = (pin(), Vec::new());
+        let guard = pin();
+        let mut block = Vec::new();
         for leaf in self.snapshot.view(&guard).leaves_from(*rank) {
             *rank += leaf.entries.len() as u64;
             encode(&leaf, &mut block);
@@ -58,7 +59,8 @@ impl OrderedCopy<'_> {
 
     /// Number of bytes that [`write`](OrderedCopy::write) writes.
     pub fn length(&self) -> u64 {
-        let (mut rank, mut length) = (0, 0);
+        let mut rank = 0;
+        let mut length = 0;
         loop {
             let block = self.block(&mut rank).len() as u64;
             length += block + 8;
@@ -182,7 +184,8 @@ pub fn restore(
     places: &Places,
     path: &Path,
 ) -> Result<()> {
-    let (mut loader, mut last) = (tree.load(), None);
+    let mut loader = tree.load();
+    let mut last = None;
     for block in blocks {
         let mut is_in_order = true;
         each_leaf(file, block, places, path, |leaf| {

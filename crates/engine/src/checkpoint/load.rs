@@ -107,7 +107,9 @@ impl Checkpoint {
         let end = self.indexes.iter().flat_map(|stored| &stored.parts).next_back();
         let end = end.map_or(0, |range| range.end).max(self.displaced.end);
         let all = self.file.read(0, end as usize).map_err(|e| Error::io("read", path, e))?;
-        let (guard, mut entries, mut abandoned) = (pin(), Vec::new(), Vec::new());
+        let guard = pin();
+        let mut entries = Vec::new();
+        let mut abandoned = Vec::new();
         let invalid = || Error::corrupt(path, self.displaced.start, "an entry is not valid");
         for stored in &self.indexes {
             let displaced = |places| {

@@ -38,7 +38,8 @@ impl Reader<'_> {
     pub(super) fn segments(&self, header: &[u8]) -> Result<(u64, Vec<SegmentRecord>)> {
         let trailer_start = self.length.saturating_sub(TRAILER_LENGTH as u64);
         let trailer = self.bytes(trailer_start, TRAILER_LENGTH)?;
-        let (start, count) = (u64_at(&trailer, 0), u32_at(&trailer, 8) as usize);
+        let start = u64_at(&trailer, 0);
+        let count = u32_at(&trailer, 8) as usize;
         let length = count.checked_mul(SEGMENT_LENGTH);
         if length.and_then(|length| start.checked_add(length as u64)) != Some(trailer_start) {
             return Err(self.corrupt(trailer_start, "the trailer does not fit the file"));
@@ -73,19 +74,24 @@ impl Reader<'_> {
         // Reads all tables at once, because each read may be a system call.
         let all = self.bytes(0, end as usize)?;
         let mut at = HEADER_LENGTH as u64;
-        let (default, count) = (KeyspaceNumber::DEFAULT, TableNumber::COUNT);
-        let (kind, removed) = (KeyspaceKind::Hashed, Sequence(0));
+        let default = KeyspaceNumber::DEFAULT;
+        let count = TableNumber::COUNT;
+        let kind = KeyspaceKind::Hashed;
+        let removed = Sequence(0);
         let parts = self.tables(&all, &mut at, default, count)?;
         let mut indexes = vec![StoredIndex { keyspace: default, kind, removed, parts }];
-        let (mut removals, mut displaced) = (0, 0..0);
+        let mut removals = 0;
+        let mut displaced = 0..0;
         while at < end {
             let after = at + KEYSPACE_LENGTH as u64;
             let block = self.part(&all, at, after)?;
             if crc32c::crc32c(&block[..16]) != u32_at(block, 16) {
                 return Err(self.corrupt(at, "the checksum of a keyspace does not match"));
             }
-            let (keyspace, removed) = (KeyspaceNumber(u32_at(block, 0) as u16), u64_at(block, 8));
-            let (removed, count) = (Sequence(removed), u32_at(block, 4) as usize);
+            let keyspace = KeyspaceNumber(u32_at(block, 0) as u16);
+            let removed = u64_at(block, 8);
+            let removed = Sequence(removed);
+            let count = u32_at(block, 4) as usize;
             at = after;
             if u32_at(block, 0) == REMOVALS {
                 removals = removed.0;

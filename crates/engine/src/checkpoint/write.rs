@@ -71,7 +71,8 @@ impl Checkpointer {
             covered = Covered::now(self);
         }
         let next_sequence = segments.next_sequence();
-        let (disk, names) = (&*segments.disk, &segments.names);
+        let disk = &*segments.disk;
+        let names = &segments.names;
         let path = temporary(&names.checkpoint());
         let _ = disk.remove(&path);
         let copies: Vec<_> = covered.keyspaces.iter().map(|(it, _)| OrderedCopy::of(it)).collect();

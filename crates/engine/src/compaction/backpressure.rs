@@ -38,11 +38,15 @@ pub(super) struct Garbage {
 
 impl Garbage {
     pub(super) fn of(compactor: &Compactor) -> Garbage {
-        let (survey, options) = (Survey::of(&compactor.segments), &compactor.options);
+        let survey = Survey::of(&compactor.segments);
+        let options = &compactor.options;
         let now = options.disk.monotonic();
-        let (mut freeable, mut originals, mut needed) = (0, 0, 0);
+        let mut freeable = 0;
+        let mut originals = 0;
+        let mut needed = 0;
         for segment in &survey.all {
-            let (garbage, copied) = (survey.garbage(segment), segment.originals(&segment.usage()));
+            let garbage = survey.garbage(segment);
+            let copied = segment.originals(&segment.usage());
             originals += copied;
             needed += segment.records_length().saturating_sub(garbage + copied);
             if garbage > 0 && may_rewrite(compactor, segment, Effort::Busy, now) {
@@ -72,7 +76,8 @@ impl Garbage {
 
 /// The credit for each byte that a rewrite of `victim` reads or writes.
 pub(super) fn credit_rate(survey: &Survey, victim: &Segment) -> f64 {
-    let (garbage, length) = (survey.garbage(victim), victim.records_length());
+    let garbage = survey.garbage(victim);
+    let length = victim.records_length();
     CREDITED * garbage as f64 / (length + length.saturating_sub(garbage)).max(1) as f64
 }
 

@@ -78,7 +78,8 @@ impl Compressor {
         (victim, suited): (&Segment, Option<Arc<Dictionary>>),
         output: Option<&Segment>,
     ) -> Result<OpenOutput> {
-        let (own, open) = (victim.dictionary.get(), output.and_then(|it| it.dictionary.get()));
+        let own = victim.dictionary.get();
+        let open = output.and_then(|it| it.dictionary.get());
         let is_wanted = own.is_some() || compactor.compresses();
         if suited.is_none() && is_wanted && compactor.lacks_space() {
             return Ok(self.prepare_without_growth(victim, output));

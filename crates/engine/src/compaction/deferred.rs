@@ -145,7 +145,8 @@ impl Deferred {
         self.needs_second_read = false;
         let memory = self.memory.as_deref_mut().unwrap_or_default();
         let (items, starts) = memory.split_at_mut(memory.len() - count * START);
-        let (items, starts) = (&*items, starts.as_chunks_mut::<START>().0);
+        let items = &*items;
+        let starts = starts.as_chunks_mut::<START>().0;
         let item = move |start: &[u8; START]| &items[u32::from_le_bytes(*start) as usize..];
         starts.sort_unstable_by_key(|start| sort_key(item(start)));
         starts.iter().map(item).map(|item| {

@@ -103,7 +103,8 @@ pub(super) fn fate(
     if matches!(record.kind, Kind::Entry | Kind::State | Kind::Dictionary) {
         return Ok(Fate::Drop);
     }
-    let (hash, guard) = (contents.hash(record.key), pin());
+    let hash = contents.hash(record.key);
+    let guard = pin();
     let Some(keyspace) = contents.keyspaces.get(record.keyspace, &guard) else {
         return Ok(Fate::Drop);
     };

@@ -230,7 +230,8 @@ impl Gathering {
     ) -> Result<Option<Job>> {
         let segment = segments.pop().and_then(|id| compactor.segments.by_id(id));
         if let Some(segment) = segment.filter(|segment| may_gather(compactor, segment)) {
-            let (length, before) = (segment.records_length(), self.done);
+            let length = segment.records_length();
+            let before = self.done;
             let victim = Victim { segment, output: Output::Any };
             survivors.compact(compactor, &victim, effort, &mut self.done)?;
             if self.done.segments > before.segments {

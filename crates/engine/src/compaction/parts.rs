@@ -69,7 +69,8 @@ impl Survivors {
         let Some(mut places) = places_to_cut(compactor, victim)? else { return Ok(None) };
         let mut copied = 0;
         while let Some(last) = places.pop() {
-            let (end, space) = (victim.end(), space_for_a_part(compactor));
+            let end = victim.end();
+            let space = space_for_a_part(compactor);
             let mut start = last;
             while let Some(earlier) = places.pop_if(|place| end - *place <= space) {
                 start = earlier;
@@ -85,7 +86,8 @@ impl Survivors {
         victim: &Segment,
         part: Range<u64>,
     ) -> Result<u64> {
-        let (floor, holds) = (Survey::of(&compactor.segments).oldest_birth(), victim.holds());
+        let floor = Survey::of(&compactor.segments).oldest_birth();
+        let holds = victim.holds();
         let is_held = || {
             let has_new_reference = victim.holds() != holds || !victim.is_at_rest();
             has_new_reference || !compactor.segments.may_truncate(victim)
@@ -105,7 +107,8 @@ impl Survivors {
         loop {
             match scanner.step()? {
                 Step::Record { offset, record, .. } => {
-                    let (from, origin) = (victim.location(offset), origins.next(&record));
+                    let from = victim.location(offset);
+                    let origin = origins.next(&record);
                     if record.kind == Kind::Remove && offset >= copied_from {
                         continue;
                     }
@@ -156,7 +159,8 @@ fn places_to_cut(compactor: &Compactor, victim: &Segment) -> Result<Option<Vec<u
     let floor: Sequence = Survey::of(&compactor.segments).oldest_birth();
     let file = victim.file();
     let mut scanner = Scanner::new(victim, &*file, victim.data_start(), victim.end());
-    let (mut places, distance) = (vec![HEADER_LENGTH], victim.end() / PLACES);
+    let mut places = vec![HEADER_LENGTH];
+    let distance = victim.end() / PLACES;
     // The kind of the first record in the current batch.
     let mut first = None;
     loop {
@@ -206,7 +210,8 @@ mod tests {
         (0..4_u8).for_each(|number| store.set("key", [number; 3000]).unwrap());
         let segments = &store.contents().segments;
         let first = segments.all().remove(0);
-        let (copy, content) = (first.path.with_extension("copy"), disk.contents(&first.path));
+        let copy = first.path.with_extension("copy");
+        let content = disk.contents(&first.path);
         // Another process may create this name while compaction copies the records.
         disk.hard_link(&first.path, &copy).unwrap();
         segments.cut(&first, HEADER_LENGTH).unwrap();

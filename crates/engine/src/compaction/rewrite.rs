@@ -152,7 +152,8 @@ impl Rewrite<'_> {
             }
             match scanner.step()? {
                 Step::Record { offset, length, record } => {
-                    let (from, origin) = (victim.location(offset), origins.next(&record));
+                    let from = victim.location(offset);
+                    let origin = origins.next(&record);
                     let decision = Decision::about(compactor, &record, origin, from, floor)?;
                     let is_deferred = decision.fate == Fate::Keep
                         && deferred.add(&compactor.contents, &record, offset, origin);
@@ -236,7 +237,9 @@ fn read_into<'a>(segment: &Segment, offset: u64, content: &'a mut Vec<u8>) -> Re
         content.extend_from_slice(record.key);
         content.extend_from_slice(record.value);
         let Record { kind, batch, shard, keyspace, sequence, expires_at, tag, key, .. } = *record;
-        let (key_length, key, value) = (key.len(), &[][..], &[][..]);
+        let key_length = key.len();
+        let key = &[][..];
+        let value = &[][..];
         (Record { kind, batch, shard, keyspace, sequence, expires_at, tag, key, value }, key_length)
     })?;
     let (key, value) = content.split_at(key_length);

@@ -64,7 +64,9 @@ impl Sample {
     /// # Errors
     /// [`Error::Io`](crate::Error::Io).
     pub fn of(contents: &Contents, segment: &Segment) -> Result<Sample> {
-        let (file, first, end) = (segment.file(), segment.data_start(), segment.end());
+        let file = segment.file();
+        let first = segment.data_start();
+        let end = segment.end();
         let distance = ((end - first) / PLACES).max(WINDOW).next_multiple_of(8);
         let mut sample = Sample::default();
         for start in (first..end).step_by(distance as usize) {
@@ -73,7 +75,8 @@ impl Sample {
             while taken < TAKEN {
                 match scanner.step()? {
                     Step::Record { offset, record, .. } => {
-                        let (hash, guard) = (contents.hash(record.key), pin());
+                        let hash = contents.hash(record.key);
+                        let guard = pin();
                         let keyspace = contents.keyspaces.get(record.keyspace, &guard);
                         let place = segment.location(offset);
                         if keyspace
@@ -140,7 +143,8 @@ impl Sample {
     /// values that train nothing: a dictionary contains parts of the others.
     pub fn ratio(&self, dictionary: &Dictionary) -> f64 {
         let Some(mut encoder) = dictionary.encoder() else { return 1.0 };
-        let (mut plain, mut stored) = (0, 0);
+        let mut plain = 0;
+        let mut stored = 0;
         for value in self.values.iter().skip(usize::from(self.values.len() > 1)).step_by(2) {
             plain += value.len();
             stored += compress(&mut encoder, value).unwrap_or(value).len();

@@ -47,7 +47,8 @@ impl Compactor {
 
     /// The same for all segments, as a pass of a full compaction.
     pub(super) fn shrink_all(&self, progress: &mut dyn FnMut(Progress)) -> Result<Compacted> {
-        let (mut done, mut state) = (Compacted::default(), Progress::default());
+        let mut done = Compacted::default();
+        let mut state = Progress::default();
         if !self.compresses() {
             return Ok(done);
         }

@@ -147,7 +147,8 @@ impl Survivors {
             }
         };
         let output = self.output.as_ref().expect("it has the record");
-        let (hash, kind) = (compactor.contents.hash(record.key), record.kind);
+        let hash = compactor.contents.hash(record.key);
+        let kind = record.kind;
         let expires = record.expires_at.is_some();
         if kind == Kind::Deadline {
             output.segment.note_deadlines();
@@ -346,7 +347,8 @@ fn swap(contents: &Contents, output: &Active, moves: &[Move], written: &[u8]) ->
     let key = |entry: &Move| key_of(copy(entry));
     let is_there = |m: &&Move| keyspace.index.contains(&guard, m.hash, key(m), m.old);
     std::hint::black_box(moves.iter().filter(is_there).count());
-    let (mut index, mut all_merged) = (keyspace.index.lock(), true);
+    let mut index = keyspace.index.lock();
+    let mut all_merged = true;
     // A copy has the weight of its original, but the first count may have passed only one of them.
     let is_counting = contents.metering.is_counting();
     for entry in moves {

@@ -22,7 +22,8 @@ pub fn copy_one(core: &Core) {
     if let Some(victim) =
         Survey::of(&core.contents.segments).choose(&core.compactor, None, Effort::Full, None)
     {
-        let (segments, keyspaces) = (&core.contents.segments, &core.contents.keyspaces);
+        let segments = &core.contents.segments;
+        let keyspaces = &core.contents.keyspaces;
         let rewriting = blind::Rewriting::begin(segments, keyspaces, &victim.segment).unwrap();
         let copied = survivors.rewrite(&core.compactor, &victim, &rewriting, Effort::Full).unwrap();
         assert!(copied.is_some());

@@ -82,8 +82,8 @@ mod tests {
     proptest! {
         #[test]
         fn only_the_right_length_gives_the_value(value in prop::collection::vec(0..4_u8, 1..3000)) {
-            let (mut encoder, decoder) =
-                (Encoder::new(DICTIONARY).unwrap(), Decoder::new(DICTIONARY).unwrap());
+            let mut encoder = Encoder::new(DICTIONARY).unwrap();
+            let decoder = Decoder::new(DICTIONARY).unwrap();
             let compressed = encoder.compress(&value).unwrap();
             prop_assert_eq!(decoder.decompress(compressed, value.len() - 1), None);
             prop_assert_eq!(decoder.decompress(compressed, value.len() + 1), None);

@@ -128,7 +128,8 @@ mod tests {
     const NOW: UnixMillis = UnixMillis(1_000_000);
 
     fn key(tag: u64) -> ExpiringKey {
-        let (keyspace, table) = (KeyspaceNumber::DEFAULT, TableNumber::FIRST);
+        let keyspace = KeyspaceNumber::DEFAULT;
+        let table = TableNumber::FIRST;
         ExpiringKey::Hashed { keyspace, table, tag: Tag::from_low_bits(tag) }
     }
 

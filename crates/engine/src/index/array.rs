@@ -129,7 +129,8 @@ impl Array {
         let all = self.lines.as_slice();
         let slots = all.len() * SLOTS;
         // All slots from the start of bucket `walked_from` up to slot `next` hold entries.
-        let (mut walked_from, mut next) = (0, 0);
+        let mut walked_from = 0;
+        let mut next = 0;
         let mut count = 0;
         for entry in entries {
             count += 1;

@@ -296,7 +296,8 @@ impl IndexWriter<'_> {
     /// Keeps the entry of the [`displaceable`](Index::displaceable) `location`, which the caller is
     /// about to replace. Adds its memory to `bytes`.
     pub fn displace(&self, hash: KeyHash, key: &[u8], location: Location, bytes: &Arc<AtomicU64>) {
-        let (index, displaced) = (self.index, &self.index.displaced);
+        let index = self.index;
+        let displaced = &self.index.displaced;
         displaced.lists.get_or_init(|| {
             let by_table = index.tables.iter().map(|_| Mutex::default()).collect();
             Lists { by_table, bytes: Arc::clone(bytes) }
@@ -324,7 +325,8 @@ impl IndexWriter<'_> {
     }
 
     fn restore_if(&mut self, table: TableNumber, entry: Entry, accept: impl Fn(&[u8]) -> bool) {
-        let (index, position) = (self.index, self.index.position(table));
+        let index = self.index;
+        let position = self.index.position(table);
         let Some(mut list) = index.displaced.list(position) else { return };
         if !list.get(&entry.to_bits()).is_some_and(|by| accept(by)) {
             return;

@@ -63,7 +63,8 @@ impl KeyHash {
 
     #[cfg(test)]
     pub fn from_parts(table: TableNumber, tag: Tag) -> KeyHash {
-        let (table, tag) = (u64::from(table.0), u64::from(tag.0));
+        let table = u64::from(table.0);
+        let tag = u64::from(tag.0);
         KeyHash(table << (u64::BITS - TABLE_BITS) | tag << (u64::BITS - TABLE_BITS - TAG_BITS))
     }
 }

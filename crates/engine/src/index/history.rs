@@ -246,12 +246,14 @@ mod tests {
     #[test]
     fn keys_with_the_same_hash_have_their_own_changes() {
         let hash = KeyHash::from_parts(TableNumber::FIRST, Tag::from_low_bits(7));
-        let (index, limits) = (Index::small(), Arc::new(Limits::with_memory(1000)));
+        let index = Index::small();
+        let limits = Arc::new(Limits::with_memory(1000));
         index.writer().insert(hash, location(1));
         let start = index.writer().begin_snapshot(1, &limits);
         assert_eq!(index.former(start, hash), Former::Unchanged);
         let change = |old, new| {
-            let (old, new) = (Some(location(old)), Some(location(new)));
+            let old = Some(location(old));
+            let new = Some(location(new));
             index.writer().change(EntryChange { hash, old, new });
         };
         change(1, 2);

@@ -38,7 +38,8 @@ struct Writer {
 impl Writer {
     fn of(entries: &[Entry]) -> Writer {
         let sizing = Sizing::of(TableNumber::all().next().expect("there is a first table"));
-        let (table, counts) = (Arc::new(Table::new()), Counts::default());
+        let table = Arc::new(Table::new());
+        let counts = Counts::default();
         let mut writer = Writer { table, counts, sizing, guard: pin() };
         entries.iter().for_each(|entry| writer.insert(*entry));
         writer
@@ -215,7 +216,8 @@ fn a_reader_that_finds_a_location_sees_the_record() {
     loom::model(|| {
         let records = Arc::new([AtomicU64::new(0), AtomicU64::new(0)]);
         let mut writer = Writer::of(&[]);
-        let (reader, seen) = (writer.reader(), Arc::clone(&records));
+        let reader = writer.reader();
+        let seen = Arc::clone(&records);
         let reading = thread::spawn(move || {
             if let Some(location) = reader.find(A) {
                 assert_eq!(seen[location as usize - 10].load(Ordering::Relaxed), location);
@@ -322,7 +324,8 @@ fn reads_do_not_go_back_from_one_change_to_the_one_before() {
         |index| {
             for next in [1, 2] {
                 let to = |from: u64| (Some(from + next - 1), Some(from + next));
-                let ((a, new_a), (b, new_b)) = (to(10), to(20));
+                let (a, new_a) = to(10);
+                let (b, new_b) = to(20);
                 index.writer().change_together(vec![change(A, a, new_a), change(B, b, new_b)]);
             }
         },
@@ -346,7 +349,8 @@ fn a_location_that_is_used_again_is_not_hidden() {
         index.writer().insert(key(A), location(30));
         index.writer().insert(key(B), location(20));
         let reading = thread::spawn({
-            let (index, owner) = (Arc::clone(&index), Arc::clone(&owner));
+            let index = Arc::clone(&index);
+            let owner = Arc::clone(&owner);
             move || {
                 let is_lasting = |at: Location| {
                     let lasts = at == location(30) || owner.load(Ordering::Relaxed) == LASTING;

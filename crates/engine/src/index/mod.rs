@@ -557,7 +557,8 @@ impl IndexWriter<'_> {
         // Pinned throughout, so that no other record gets an old location before the overlay is
         // withdrawn.
         self.note_all(&changes);
-        let (index, guard) = (self.index, pin());
+        let index = self.index;
+        let guard = pin();
         let is_large = changes.len() >= MANY_CHANGES;
         index.publish(Overlay::new(changes, index.counted()), &guard);
         self.make_published(&guard);
@@ -593,15 +594,18 @@ impl IndexWriter<'_> {
 
     #[inline]
     fn insert_uncounted(&mut self, hash: KeyHash, location: Location) {
-        let (index, number) = (self.index, hash.table());
-        let (counts, sizing) = (&mut self.counts[index.position(number)], index.sizing(number));
+        let index = self.index;
+        let number = hash.table();
+        let counts = &mut self.counts[index.position(number)];
+        let sizing = index.sizing(number);
         let entry = Entry::new(hash.tag(), location);
         index.table(number).insert(counts, sizing, &mut self.guard, entry);
     }
 
     fn remove_uncounted(&mut self, table: TableNumber, entry: Entry) -> bool {
         let index = self.index;
-        let (counts, sizing) = (&mut self.counts[index.position(table)], index.sizing(table));
+        let counts = &mut self.counts[index.position(table)];
+        let sizing = index.sizing(table);
         index.table(table).remove(counts, sizing, &mut self.guard, entry)
     }
 }

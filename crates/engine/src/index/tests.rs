@@ -27,7 +27,8 @@ fn any(index: &Index, hash: KeyHash) -> Option<Location> {
 }
 
 fn check(index: &Index) {
-    let (counts, guard) = (index.counts(), pin());
+    let counts = index.counts();
+    let guard = pin();
     for number in TableNumber::all() {
         index.table(number).check(&counts[number.get()], &guard);
     }
@@ -48,7 +49,8 @@ fn an_empty_index_finds_nothing_and_has_no_arrays() {
 
 #[test]
 fn a_key_is_found_where_it_was_put_last_until_it_is_removed() {
-    let (index, key) = (Index::new(), hash(7, 0xabcdef));
+    let index = Index::new();
+    let key = hash(7, 0xabcdef);
     index.writer().insert(key, location(1));
     assert_eq!(any(&index, key), Some(location(1)));
     assert_eq!(any(&index, hash(7, 0xabcdee)), None);
@@ -64,7 +66,8 @@ fn a_key_is_found_where_it_was_put_last_until_it_is_removed() {
 
 #[test]
 fn only_exactly_the_named_slot_is_changed() {
-    let (index, key) = (Index::new(), hash(7, 3));
+    let index = Index::new();
+    let key = hash(7, 3);
     let mut writer = index.writer();
     writer.insert(key, location(1));
     assert!(!writer.replace(key, location(2), location(3)));
@@ -80,7 +83,8 @@ fn only_exactly_the_named_slot_is_changed() {
 
 #[test]
 fn entries_are_changed_without_a_hash() {
-    let (index, key) = (Index::new(), hash(5, 77));
+    let index = Index::new();
+    let key = hash(5, 77);
     index.writer().insert(key, location(1));
     let entry = index.entries(key.table())[0];
     assert_eq!((entry.tag(), entry.location()), (key.tag(), location(1)));
@@ -94,7 +98,8 @@ fn entries_are_changed_without_a_hash() {
 
 #[test]
 fn confirm_sees_every_candidate_until_it_accepts_one() {
-    let (index, key) = (Index::new(), hash(1, 5));
+    let index = Index::new();
+    let key = hash(1, 5);
     (0..30).for_each(|number| index.writer().insert(key, location(number)));
     (0..30).for_each(|number| index.writer().insert(hash(1, 6), location(100 + number)));
     let seen = RefCell::new(Vec::new());
@@ -114,7 +119,8 @@ fn confirm_sees_every_candidate_until_it_accepts_one() {
 
 #[test]
 fn the_locations_of_a_tag_are_those_of_all_its_keys() {
-    let (index, key) = (Index::new(), hash(1, 5));
+    let index = Index::new();
+    let key = hash(1, 5);
     assert!(index.locations(&pin(), key.table(), key.tag()).is_empty());
     (0..30).for_each(|number| index.writer().insert(key, location(number)));
     (0..30).for_each(|number| index.writer().insert(hash(1, 6), location(100 + number)));
@@ -125,7 +131,8 @@ fn the_locations_of_a_tag_are_those_of_all_its_keys() {
 
 #[test]
 fn an_error_counts_only_if_no_candidate_is_accepted() {
-    let (index, key) = (Index::new(), hash(1, 5));
+    let index = Index::new();
+    let key = hash(1, 5);
     (0..3).for_each(|number| index.writer().insert(key, location(number)));
     let accept = |accepted: Option<u64>| {
         move |candidate: Location| match candidate.bits() - 2 {
@@ -144,7 +151,8 @@ fn an_error_counts_only_if_no_candidate_is_accepted() {
 #[test]
 fn more_keys_than_any_bucket_holds_may_share_a_tag() {
     for tag in [0, 0x80_0000, 0xff_ffff] {
-        let (index, key) = (Index::new(), hash(4095, tag));
+        let index = Index::new();
+        let key = hash(4095, tag);
         (0..1_000).for_each(|number| index.writer().insert(key, location(number)));
         check(&index);
         for number in (0..1_000).rev() {
@@ -159,7 +167,8 @@ fn more_keys_than_any_bucket_holds_may_share_a_tag() {
 
 #[test]
 fn an_emptied_index_gives_its_memory_back() {
-    let (index, seed) = (Index::new(), HashSeed(3));
+    let index = Index::new();
+    let seed = HashSeed(3);
     let key = |number: u64| KeyHash::of(seed, &number.to_le_bytes());
     let keys = 400_000;
     (0..keys).for_each(|number| index.writer().insert(key(number), location(number)));
@@ -218,7 +227,8 @@ fn a_restored_table_has_the_same_entries() {
 #[test]
 #[should_panic(expected = "only an empty table is restored")]
 fn a_table_with_entries_is_not_restored() {
-    let (index, key) = (Index::new(), hash(2, 2));
+    let index = Index::new();
+    let key = hash(2, 2);
     index.writer().insert(key, location(0));
     index.restore(index.build_table(key.table(), index.entries(key.table()).into_iter()));
 }
@@ -226,16 +236,18 @@ fn a_table_with_entries_is_not_restored() {
 #[test]
 #[should_panic(expected = "an entry of another key")]
 fn an_entry_is_not_replaced_by_that_of_another_tag() {
-    let (index, key) = (Index::new(), hash(2, 2));
+    let index = Index::new();
+    let key = hash(2, 2);
     index.writer().insert(key, location(0));
-    let (old, new) =
-        (Entry::new(key.tag(), location(0)), Entry::new(hash(2, 3).tag(), location(0)));
+    let old = Entry::new(key.tag(), location(0));
+    let new = Entry::new(hash(2, 3).tag(), location(0));
     index.writer().replace_entry(key.table(), old, new);
 }
 
 #[test]
 fn a_small_index_holds_many_keys_and_is_cleared() {
-    let (index, seed) = (Index::small(), HashSeed(3));
+    let index = Index::small();
+    let seed = HashSeed(3);
     let hash = |number: u64| KeyHash::of(seed, &number.to_le_bytes());
     assert!(index.bytes() < 2048);
     for number in 0..20_000 {
@@ -258,9 +270,12 @@ fn a_small_index_holds_many_keys_and_is_cleared() {
 
 #[test]
 fn changes_of_two_indexes_are_made_together() {
-    let (one, two, key) = (Index::new(), Index::small(), hash(7, 3));
+    let one = Index::new();
+    let two = Index::small();
+    let key = hash(7, 3);
     one.writer().insert(key, location(1));
-    let (mut first, mut second) = (one.writer(), two.writer());
+    let mut first = one.writer();
+    let mut second = two.writer();
     let change = |old, new| vec![EntryChange { hash: key, old, new }];
     let changes = [
         (&mut first, change(Some(location(1)), None)),

@@ -104,7 +104,8 @@ pub fn omit_stale(
     displaced: &[Displaced],
     guard: &Guard,
 ) -> Vec<Error> {
-    let (mut omitted, mut errors) = (Vec::new(), Vec::new());
+    let mut omitted = Vec::new();
+    let mut errors = Vec::new();
     for displaced in displaced {
         if let Some(outcome) = stale_length(segments, displaced, guard).transpose() {
             omitted.push(displaced.entry.location());
@@ -246,7 +247,8 @@ fn verify<'k>(
         });
     }
     all.sort_unstable_by_key(|(.., entry)| entry.location());
-    let (mut read_ahead, mut outcome) = (ReadAhead::with_distance(MAX_DISTANCE), Ok(()));
+    let mut read_ahead = ReadAhead::with_distance(MAX_DISTANCE);
+    let mut outcome = Ok(());
     for (number, (index, table, entry)) in all.iter().enumerate() {
         read_ahead.reach(segments, &all, number, |(.., entry)| entry.location());
         outcome = outcome.and(verify_entry(segments, index, *table, *entry));

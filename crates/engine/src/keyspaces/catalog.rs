@@ -240,7 +240,8 @@ impl Catalog {
             return Ok(Catalog::default());
         }
         let (count, mut rest) = bytes.split_at_checked(4).ok_or(SHORT)?;
-        let (mut entries, mut types) = (BTreeMap::new(), BTreeMap::new());
+        let mut entries = BTreeMap::new();
+        let mut types = BTreeMap::new();
         for _ in 0..u32_at(count, 0) {
             let (fixed, after) = rest.split_at_checked(ENTRY_LENGTH).ok_or(SHORT)?;
             let (name, after) = after.split_at_checked(usize::from(fixed[3])).ok_or(SHORT)?;
@@ -257,7 +258,8 @@ impl Catalog {
                 let decoded = KeyspaceTypes::decode(&mut rest);
                 types.insert(number, decoded.ok_or("the types of a keyspace are malformed")?);
             }
-            let (name, removed) = ((!name.is_empty()).then(|| name.to_owned()), u64_at(fixed, 4));
+            let name = (!name.is_empty()).then(|| name.to_owned());
+            let removed = u64_at(fixed, 4);
             let entry = CatalogEntry { kind, name, removed: Sequence(removed) };
             if entries.insert(number, entry).is_some() {
                 return Err("two keyspaces have the same number");

@@ -74,7 +74,8 @@ mod tests {
 
     #[test]
     fn a_miss_counts_for_the_next_records() {
-        let (cold_records, records) = (ColdRecords::default(), [(); 64]);
+        let cold_records = ColdRecords::default();
+        let records = [(); 64];
         assert!(!cold_records.expects(&records, |()| true));
         assert!(cold_records.expects(&records, |()| false));
         for _ in 0..RECORDS_AFTER_MISS / records.len() {
@@ -97,7 +98,8 @@ mod tests {
 
     #[test]
     fn fewer_records_are_looked_up_after_many_hits() {
-        let (cold_records, records) = (ColdRecords::default(), [(); 1024]);
+        let cold_records = ColdRecords::default();
+        let records = [(); 1024];
         let lookups = |is_hit: bool| {
             let mut lookups = 0;
             cold_records.expects(&records, |()| {

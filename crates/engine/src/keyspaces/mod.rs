@@ -137,7 +137,8 @@ impl KeyspaceState {
         let remove = || self.removed.store(last.0, Ordering::Release);
         match &self.index {
             KeyIndex::Hashed(index) => {
-                let (_pause, mut writer) = (index.pause(), index.writer());
+                let _pause = index.pause();
+                let mut writer = index.writer();
                 if writer.has_snapshots() {
                     // They get a copy of the tables, which must have all keys.
                     drop(writer);
@@ -182,12 +183,14 @@ impl Keyspaces {
         };
         let mut all: Others = catalog.existing().map(state).collect();
         let default = all.remove(&KeyspaceNumber::DEFAULT).unwrap_or_else(|| {
-            let (kind, removed) = (KeyspaceKind::Hashed, Sequence(0));
+            let kind = KeyspaceKind::Hashed;
+            let removed = Sequence(0);
             let entry = CatalogEntry { kind, name: None, removed };
             let number = KeyspaceNumber::DEFAULT;
             Arc::new(KeyspaceState::new(number, &entry, RemovedRanges::default()))
         });
-        let (dropped, backlog) = (Mutex::default(), Backlog::default());
+        let dropped = Mutex::default();
+        let backlog = Backlog::default();
         Keyspaces { default, others: Published::new(all), dropped, backlog }
     }
 

@@ -248,7 +248,8 @@ impl AllRemovedRanges {
             let (end, after) = after.split_at_checked(u32_at(fixed, 8) as usize).ok_or(SHORT)?;
             rest = after;
             let span = Span { start: start.to_vec(), end: (!end.is_empty()).then(|| end.to_vec()) };
-            let (last, number) = (Sequence(u64_at(fixed, 12)), u64_at(fixed, 20));
+            let last = Sequence(u64_at(fixed, 12));
+            let number = u64_at(fixed, 20);
             let keyspace = u16::try_from(u32_at(fixed, 0)).map(KeyspaceNumber);
             let Ok(keyspace) = keyspace else { return Err("a removed range has no keyspace") };
             if span.is_empty() || number > all.removals {
@@ -321,7 +322,9 @@ mod tests {
         fn the_newest_range_of_a_key_counts(
             ranges in prop::collection::vec(("[a-d]{0,2}", "[a-d]{0,2}", 0..3u64), 0..12),
         ) {
-            let (mut all, mut last, mut added) = (AllRemovedRanges::default(), 0, Vec::new());
+            let mut all = AllRemovedRanges::default();
+            let mut last = 0;
+            let mut added = Vec::new();
             for (start, end, step) in ranges {
                 let span = span(&start, &end);
                 if !span.is_empty() {

@@ -39,7 +39,8 @@ pub(super) struct Lines {
 
 impl Lines {
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<Lines> {
-        let (file, path) = (open(disk, path)?, path.to_owned());
+        let file = open(disk, path)?;
+        let path = path.to_owned();
         Ok(Lines { path, file, read: 0, buffer: Vec::new(), start: 0, searched: 0, number: 0 })
     }
 

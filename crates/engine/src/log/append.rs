@@ -132,7 +132,8 @@ impl Active {
     /// Continues at the end of `segment`.
     pub fn new(segment: Arc<Segment>) -> Active {
         let file = segment.file();
-        let (offset, allocated) = (segment.end(), file.length());
+        let offset = segment.end();
+        let allocated = file.length();
         Active { segment, file, offset, allocated, claim: Claim::Growth }
     }
 
@@ -294,8 +295,11 @@ impl Appender {
         self.segments.fence.check()?;
         self.make_room(drafts, claim)?;
         let active = self.active.as_mut().expect("there is room in the active segment");
-        let (segment, start) = (&Arc::clone(&active.segment), active.offset);
-        let (mut sequence, mut offset, synced) = (self.next_sequence, start, segment.synced());
+        let segment = &Arc::clone(&active.segment);
+        let start = active.offset;
+        let mut sequence = self.next_sequence;
+        let mut offset = start;
+        let synced = segment.synced();
         self.scratch.clear();
         for (number, draft) in drafts.iter().enumerate() {
             let last = number + 1 == drafts.len();

@@ -67,7 +67,9 @@ pub struct Pending {
 impl Pending {
     /// Writes nothing, and only waits for the commit of earlier batches.
     pub fn without_changes(completion: Completion) -> Pending {
-        let (changes, values, last) = (Vec::new(), HeldValues::default(), Sequence(0));
+        let changes = Vec::new();
+        let values = HeldValues::default();
+        let last = Sequence(0);
         Pending { changes, values, last, completion }
     }
 }

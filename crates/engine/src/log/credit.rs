@@ -79,7 +79,8 @@ impl WriteCredit {
     }
 
     pub fn set_pressure(&self, pressure: Pressure) {
-        let (now, mut times) = (self.disk.monotonic(), self.times());
+        let now = self.disk.monotonic();
+        let mut times = self.times();
         self.is_urgent.store(pressure >= Pressure::Urgent, Relaxed);
         match (pressure == Pressure::Behind, times.behind_since) {
             (true, None) => {
@@ -97,7 +98,8 @@ impl WriteCredit {
 
     /// Notes progress of background work, for which writers may append `bytes`.
     pub fn grant(&self, bytes: u64) {
-        let (now, mut times) = (self.disk.monotonic(), self.times());
+        let now = self.disk.monotonic();
+        let mut times = self.times();
         let was_stuck = now >= std::mem::replace(&mut times.stuck_at, now + MAX_WAIT);
         if times.behind_since.is_some() {
             let appended = self.appended();
@@ -121,7 +123,8 @@ impl WriteCredit {
 
     /// For how long writers have needed credit since the store was opened.
     pub fn time_behind(&self) -> Duration {
-        let (now, times) = (self.disk.monotonic(), self.times());
+        let now = self.disk.monotonic();
+        let times = self.times();
         times.behind_before + now.saturating_sub(times.behind_since.unwrap_or(now))
     }
 

@@ -124,8 +124,8 @@ mod tests {
 
     #[test]
     fn the_table_shrinks_after_a_large_batch() {
-        let (mut all, effect) =
-            (AllInFlight::default(), InFlight { sequence: Sequence(1), location: None });
+        let mut all = AllInFlight::default();
+        let effect = InFlight { sequence: Sequence(1), location: None };
         let keys = (0..100_000_u32).map(u32::to_be_bytes);
         keys.clone().for_each(|key| all.insert(KeyspaceNumber::DEFAULT, key.into(), effect));
         keys.skip(1).for_each(|key| all.remove(KeyspaceNumber::DEFAULT, &key, effect.sequence));

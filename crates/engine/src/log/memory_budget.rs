@@ -106,7 +106,8 @@ impl MemoryBudget {
         let CacheSize { capacity, peak } = &mut *size;
         *peak = self.cache.get().map_or(0, RecordCache::bytes).max(*peak);
         let budget = self.bytes();
-        let (largest, wanted) = (budget / 3 * 2, cache_capacity(budget, log_bytes));
+        let largest = budget / 3 * 2;
+        let wanted = cache_capacity(budget, log_bytes);
         self.is_exceeded.store(log_bytes >= budget, Ordering::Relaxed);
         let is_direct = wanted == largest && wanted >= ENOUGH_FOR_DIRECT_READS;
         self.reads_directly.store(is_direct, Ordering::Relaxed);
@@ -154,11 +155,12 @@ mod tests {
         budget.compare(1000 * MB);
         let cache = budget.cache().unwrap();
         (0..5000).for_each(|it| cache.insert(Place::new(SegmentId(it), 0), [0; 4000].into()));
-        let (full, after) = (cache.bytes(), |megabytes| {
+        let full = cache.bytes();
+        let after = |megabytes| {
             budget.set(megabytes * MB);
             budget.compare(1000 * MB);
             cache.bytes()
-        });
+        };
         assert_eq!([after(25), after(23)], [full, 0]);
     }
 
@@ -169,7 +171,8 @@ mod tests {
             budget.set(megabytes * MB);
             budget.compare(1000 * MB);
         }
-        let (cache, place) = (budget.cache().unwrap(), Place::new(SegmentId(1), 0));
+        let cache = budget.cache().unwrap();
+        let place = Place::new(SegmentId(1), 0);
         cache.insert(place, [0; 15_000].into());
         assert!(cache.contains(place));
     }

@@ -132,7 +132,8 @@ impl Miss {
 
     /// Reads the record through the page cache.
     fn wait(&self, segments: &Segments) {
-        let (guard, offset) = (pin(), self.location.offset());
+        let guard = pin();
+        let offset = self.location.offset();
         let Some(segment) = self.segment(segments, &guard) else { return };
         match self.need {
             Need::Record => segment.load(&guard, offset),
@@ -221,7 +222,8 @@ impl Misses {
         all: impl IntoIterator<Item = &'m mut Misses>,
         segments: &Segments,
     ) {
-        let (guard, mut all) = (pin(), all.into_iter().collect::<Vec<_>>());
+        let guard = pin();
+        let mut all = all.into_iter().collect::<Vec<_>>();
         let misses = all.iter_mut().flat_map(|misses| &mut misses.0);
         let start = |miss: &'_ Miss| {
             let segment = miss.segment(segments, &guard).filter(|_| miss.need == Need::Record)?;

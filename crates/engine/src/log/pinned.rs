@@ -35,7 +35,8 @@ impl PinnedBytes {
         }
         let header = segment.header(guard, offset).ok().filter(|it| !it.is_compressed())?;
         let start = offset + header.key_range().end as u64;
-        let (segment, file) = (Arc::clone(segment), segment.file());
+        let file = segment.file();
+        let segment = Arc::clone(segment);
         segment.pin();
         let pinned = PinnedBytes { segment, file, offset: start, length: value.len() };
         let is_mapped = pinned.file.lend(start, value.len()).is_some();

@@ -119,7 +119,8 @@ fn announce_parts(segments: &Segments, parts: Vec<(Location, Range<u64>)>) {
 
 /// The first of `places` that take about [`BATCH`] bytes in total, and at least one.
 fn first_batch(places: impl Iterator<Item = Location>, most: u64) -> Vec<Location> {
-    let (mut batch, mut bytes): (Vec<Location>, u64) = (Vec::new(), 0);
+    let mut batch: Vec<Location> = Vec::new();
+    let mut bytes: u64 = 0;
     for place in places {
         let distance = batch.last().and_then(|last| short_distance(*last, place, most));
         bytes += distance.unwrap_or(RECORD);

@@ -175,7 +175,8 @@ mod tests {
 
     #[test]
     fn a_scan_does_not_displace_hot_records() {
-        let (cache, hot) = (RecordCache::new(10_000 * USUAL_WEIGHT), 0..5000);
+        let cache = RecordCache::new(10_000 * USUAL_WEIGHT);
+        let hot = 0..5000;
         for _ in 0..3 {
             hot.clone().for_each(|number| _ = read(&cache, number));
         }

@@ -183,7 +183,8 @@ impl<'a> Scanner<'a> {
     /// # Errors
     /// [`Error::Io`] if the file cannot be read.
     pub fn search_beyond(&mut self, wanted: impl Fn(u64, u64) -> bool) -> Result<Beyond> {
-        let (start, mut at) = (self.offset, self.offset);
+        let start = self.offset;
+        let mut at = self.offset;
         let mut effort = SEARCH_EFFORT * (self.end - start).max(WINDOW as u64);
         let mut found = Beyond::Zeros;
         while at < self.end {

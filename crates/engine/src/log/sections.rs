@@ -96,7 +96,8 @@ impl Listing {
 
     /// Adds about `bytes` of the records before `end`.
     fn extend(&mut self, segment: &Segment, of: SectionOf, bytes: u64, end: u64) -> Result<()> {
-        let (file, until) = (segment.file(), self.end.saturating_add(bytes));
+        let file = segment.file();
+        let until = self.end.saturating_add(bytes);
         let mut scanner = Scanner::new(segment, &*file, self.end, end);
         scanner.skip_unreadable();
         scanner.skip_decompression();
@@ -137,7 +138,8 @@ pub fn extend(segments: &Segments, segment: &Segment, bytes: u64) -> bool {
     // Compaction truncates no file while a thread is pinned.
     let guard = pin();
     // In this order: the end of a sealed segment does not grow.
-    let (is_sealed, end) = (segment.is_sealed(), segment.end());
+    let is_sealed = segment.is_sealed();
+    let end = segment.end();
     let is_read = listing.extend(segment, section_of, bytes, end).is_ok();
     drop(guard);
     if is_read && (listing.end < end || !is_sealed) {

@@ -243,7 +243,8 @@ impl Segment {
     /// read.
     pub fn cut(&self, end: u64) {
         assert!(self.is_sealed() && end <= self.end(), "only the end of what is sealed is cut off");
-        let (old, records) = (self.usage(), end - HEADER_LENGTH);
+        let old = self.usage();
+        let records = end - HEADER_LENGTH;
         for place in [&self.end, &self.synced, &self.applied] {
             place.store(end, Ordering::Release);
         }

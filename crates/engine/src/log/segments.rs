@@ -357,7 +357,8 @@ impl Segments {
         sections::delete(self, segment);
         // If this fails, the next opening deletes the file.
         let _ = self.disk.remove(&segment.path);
-        let (free, slot) = (Arc::clone(&self.free), segment.slot);
+        let free = Arc::clone(&self.free);
+        let slot = segment.slot;
         // Any thread may run this action, so it only records the slot. If it retired the segment,
         // that memory would stay until the same thread retires more, which may be never.
         defer(&pin(), move || free.lock().expect("no panic while held").left.push(slot));

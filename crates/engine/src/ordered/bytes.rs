@@ -50,7 +50,8 @@ pub fn load(words: &[AtomicU64], from: usize, to: usize) -> impl Iterator<Item =
 #[inline]
 pub fn compare_prefix(key: &[u8], stored: &[AtomicU64], length: usize) -> Ordering {
     for (number, stored) in stored[..words(length)].iter().enumerate() {
-        let (at, stored) = (8 * number, stored.load(Relaxed));
+        let at = 8 * number;
+        let stored = stored.load(Relaxed);
         let rest = length - at;
         let mask = if rest < 8 { !(u64::MAX >> (8 * rest)) } else { u64::MAX };
         let key = word(key, at) & mask;

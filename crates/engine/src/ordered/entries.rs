@@ -119,7 +119,8 @@ impl Entries {
     /// Whether the prefix should be longer. Asked before keys tie, while there are fewer of them to
     /// read: with evenly distributed keys, when one in 64 would tie.
     fn is_coarse(&self) -> bool {
-        let (first, last) = (self.words[0], self.words[self.len() - 1]);
+        let first = self.words[0];
+        let last = self.words[self.len() - 1];
         let span = (tag_of(last) - tag_of(first)) >> Location::BITS;
         (self.heads.is_empty() && span < 64 * self.len() as u64) || self.ties() * 8 >= self.len()
     }
@@ -134,7 +135,8 @@ impl Entries {
         if !self.is_coarse() {
             return Ok(());
         }
-        let (first, last) = (location_of(self.words[0]), location_of(self.words[self.len() - 1]));
+        let first = location_of(self.words[0]);
+        let last = location_of(self.words[self.len() - 1]);
         let mut prefix = records.with_key(first, <[u8]>::to_vec)?;
         let shared = records.with_key(last, |last| common(&prefix, last))?;
         prefix.truncate(shared.min(LONGEST_PREFIX));
@@ -175,7 +177,8 @@ impl Entries {
     }
 
     fn separator_of_heads(&self, at: usize) -> Option<Vec<u8>> {
-        let (before, head) = (*self.heads.get(at - 1)?, self.heads[at]);
+        let before = *self.heads.get(at - 1)?;
+        let head = self.heads[at];
         before.compare(head)?;
         head.with_start(|key| key.get(..=before.with_start(|it| common(it, key))).map(Vec::from))
     }
@@ -183,7 +186,8 @@ impl Entries {
     /// Where to split. Near the middle, and where few bytes separate the halves, as between two
     /// collections.
     pub fn middle(&self) -> usize {
-        let (middle, length) = (self.len() / 2, self.len());
+        let middle = self.len() / 2;
+        let length = self.len();
         let best = |from: usize, to: usize| {
             let cuts = (from.max(1)..to).filter_map(|at| self.difference(at).map(|d| (at, d)));
             cuts.min_by_key(|(at, difference)| (*difference, at.abs_diff(middle))).map(|(at, _)| at)

@@ -139,7 +139,8 @@ pub struct Garbage {
 
 impl Garbage {
     pub fn new() -> Garbage {
-        let (snapshots, passed) = (Arc::default(), Arc::default());
+        let snapshots = Arc::default();
+        let passed = Arc::default();
         Garbage {
             queue: VecDeque::new(),
             recent: 0,
@@ -223,7 +224,8 @@ impl Garbage {
         let passed = self.passed.load(Ordering::Acquire);
         if passed >= self.awaited && !self.queue.is_empty() {
             self.awaited = version.0;
-            let (noted, version) = (Arc::clone(&self.passed), version.0);
+            let noted = Arc::clone(&self.passed);
+            let version = version.0;
             // Any thread may run this, even after that of a later version. If `passed` fell below
             // `awaited`, nothing would raise it again.
             defer(&pin(), move || _ = noted.fetch_max(version, Ordering::Release));

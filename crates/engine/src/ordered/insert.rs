@@ -126,7 +126,8 @@ impl Writer {
         place: Place,
         (key, target): (&[u8], Target),
     ) -> Branch {
-        let (is_first, shared) = (place == Place::Before, common(&all.prefix, key));
+        let is_first = place == Place::Before;
+        let shared = common(&all.prefix, key);
         let mut separator = all.prefix[..=shared].to_vec();
         let mut shorter = all;
         shorter.shorten(shared);

@@ -82,7 +82,8 @@ pub struct Leaf<'a> {
 impl<'a> Leaf<'a> {
     #[inline]
     pub fn load(memory: Memory<'a>, leaf: Child) -> Leaf<'a> {
-        let (block, count) = (memory.words(leaf.block), leaf.entries as usize);
+        let block = memory.words(leaf.block);
+        let count = leaf.entries as usize;
         touch(&block[..1 + count]);
         let header = Header::load(block);
         let prefix_length = header.prefix.into();
@@ -165,7 +166,8 @@ impl<'a> Leaf<'a> {
             Ordering::Equal => {}
         }
         let (first, ties) = self.ties_with(key);
-        let (mut from, mut to) = (first, first + ties);
+        let mut from = first;
+        let mut to = first + ties;
         while from < to {
             let middle = from + (to - from) / 2;
             let head = self.heads.get(middle).map(Head::load);
@@ -236,7 +238,8 @@ impl<'a> Leaf<'a> {
             .checked_add(1 << Location::BITS)
             .map_or(self.len() - first, |next| count_less(&self.entries[first..], next));
         let wanted = Head::new(key, Content::Plain);
-        let (mut from, mut to) = (first, first + ties);
+        let mut from = first;
+        let mut to = first + ties;
         while from < to {
             let middle = from.midpoint(to);
             match self.head(middle).compare_start(wanted) {

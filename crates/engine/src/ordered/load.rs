@@ -56,7 +56,8 @@ impl Iterator for Leaves<'_> {
 
     fn next(&mut self) -> Option<StoredLeaf> {
         let cursor = self.0.as_mut()?;
-        let (separator, leaf) = (cursor.separator(), cursor.leaf()?);
+        let separator = cursor.separator();
+        let leaf = cursor.leaf()?;
         let Entries { prefix, words: entries, heads } = Entries::of(leaf);
         if !cursor.turn(1) {
             self.0 = None;
@@ -138,8 +139,8 @@ impl Loader<'_> {
     /// Makes a leaf of the collected keys.
     fn end_leaf(&mut self) {
         let Some(last) = self.locations.len().checked_sub(1) else { return };
-        let (keys, locations) =
-            (std::mem::take(&mut self.keys), std::mem::take(&mut self.locations));
+        let keys = std::mem::take(&mut self.keys);
+        let locations = std::mem::take(&mut self.locations);
         let first = keys.get(0);
         let separator = first[..first.len().min(common(&self.last, first) + 1)].to_vec();
         let shared = common(first, keys.get(last)).min(LONGEST_PREFIX);

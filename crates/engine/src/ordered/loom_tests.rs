@@ -115,12 +115,14 @@ fn an_abandoned_batch_is_never_seen() {
 #[test]
 fn a_reader_that_finds_a_moved_record_sees_it() {
     loom::model(|| {
-        let (tree, record) = (Arc::new(Tree::new()), Arc::new(AtomicU64::new(0)));
+        let tree = Arc::new(Tree::new());
+        let record = Arc::new(AtomicU64::new(0));
         let mut batch = tree.batch();
         insert(&mut batch, 1, 0);
         batch.commit();
         let reading = thread::spawn({
-            let (tree, record) = (Arc::clone(&tree), Arc::clone(&record));
+            let tree = Arc::clone(&tree);
+            let record = Arc::clone(&record);
             move || {
                 let guard = pin();
                 let view = tree.view(&guard);

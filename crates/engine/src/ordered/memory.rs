@@ -99,7 +99,8 @@ pub fn prefetch(words: &[AtomicU64]) {
 /// Number of words that are less than `limit`, if they are in order.
 #[inline]
 pub fn count_less(words: &[AtomicU64], limit: u64) -> usize {
-    let (mut first, mut rest) = (0, words.len());
+    let mut first = 0;
+    let mut rest = words.len();
     while rest > 1 {
         let half = rest / 2;
         let is_less = words[first + half - 1].load(Relaxed) < limit;
@@ -112,7 +113,8 @@ pub fn count_less(words: &[AtomicU64], limit: u64) -> usize {
 /// Copies as many words as the shorter slice has.
 #[inline]
 pub fn copy(from: &[AtomicU64], to: &[AtomicU64]) {
-    let ((from, from_rest), (to, to_rest)) = (from.as_chunks::<LINE>(), to.as_chunks::<LINE>());
+    let (from, from_rest) = from.as_chunks::<LINE>();
+    let (to, to_rest) = to.as_chunks::<LINE>();
     let copy = |(from, to): (&AtomicU64, &AtomicU64)| to.store(from.load(Relaxed), Relaxed);
     // The compiler does not unroll a loop over atomics.
     from.iter().zip(to).for_each(|(from, to)| from.iter().zip(to).for_each(copy));
@@ -177,7 +179,8 @@ impl Pool {
 
 impl Arena {
     pub fn new() -> Arena {
-        let (pools, directory) = ([Pool::new(), Pool::new()], Arc::new(Directory::empty()));
+        let pools = [Pool::new(), Pool::new()];
+        let directory = Arc::new(Directory::empty());
         Arena {
             chunks: Vec::new(),
             owners: Vec::new(),
@@ -252,7 +255,8 @@ impl Arena {
 
     /// Copies a block to a new one.
     pub fn duplicate(&mut self, pool: Use, block: Block, units: u32) -> Block {
-        let (new, length) = (self.take(pool, units), units as usize * UNIT);
+        let new = self.take(pool, units);
+        let length = units as usize * UNIT;
         let memory = self.memory();
         copy(&memory.words(block)[..length], &memory.words(new)[..length]);
         new
@@ -306,7 +310,8 @@ impl Arena {
     }
 
     fn drain_pool(&mut self, pool: Use, kept: Option<usize>) {
-        let (mut room, mut sparse) = (0, Vec::new());
+        let mut room = 0;
+        let mut sparse = Vec::new();
         for (chunk, owner) in self.owners.iter().enumerate() {
             let size = self.size(chunk);
             if owner.pool != pool || size == 0 {
@@ -320,7 +325,8 @@ impl Arena {
         sparse.sort_unstable();
         let mut moved = 0;
         for (_, chunk) in sparse.into_iter().take(MOST_DRAINED) {
-            let (size, used) = (self.size(chunk), self.owners[chunk].used);
+            let size = self.size(chunk);
+            let used = self.owners[chunk].used;
             room -= u64::from(size - used);
             moved += u64::from(used);
             // Uses only three quarters of the room, because some gaps are too small for a block.

@@ -139,9 +139,12 @@ impl Default for Tree {
 impl Tree {
     pub fn new() -> Tree {
         let writer = Writer::new();
-        let (directory, snapshots) = (writer.arena.directory(), writer.garbage.snapshots());
-        let (root, held) = (AtomicU64::new(0), Published::empty());
-        let (room, writer) = (Room::new(), Mutex::new(writer));
+        let directory = writer.arena.directory();
+        let snapshots = writer.garbage.snapshots();
+        let root = AtomicU64::new(0);
+        let held = Published::empty();
+        let room = Room::new();
+        let writer = Mutex::new(writer);
         Tree { root, held, directory, snapshots, room, writer }
     }
 
@@ -357,7 +360,8 @@ impl Batch<'_> {
     /// Publishes the changes, if there are any.
     fn publish(&mut self) -> bool {
         let writer = &mut *self.writer;
-        let (root, (published, old)) = (writer.root, writer.published);
+        let root = writer.root;
+        let (published, old) = writer.published;
         if root.top == published.top {
             return false;
         }
@@ -381,7 +385,8 @@ impl Batch<'_> {
 impl Drop for Batch<'_> {
     fn drop(&mut self) {
         let writer = &mut *self.writer;
-        let (root, published) = (writer.root, writer.published.0);
+        let root = writer.root;
+        let published = writer.published.0;
         if root == published {
             return;
         }

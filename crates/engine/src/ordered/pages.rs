@@ -44,10 +44,12 @@ impl Pages {
 
     /// Makes units available. They may be new, and span several pages.
     pub fn give(&mut self, first: u32, units: u32) {
-        let (mut first, end) = (first, first + units);
+        let end = first + units;
+        let mut first = first;
         self.reserve(end.div_ceil(PAGE) as usize);
         while first < end {
-            let (page, offset) = ((first / PAGE) as usize, first % PAGE);
+            let page = (first / PAGE) as usize;
+            let offset = first % PAGE;
             let here = (PAGE - offset).min(end - first);
             debug_assert_eq!(self.free[page] & (run(here) << offset), 0, "freed twice");
             self.set(page, self.free[page] | run(here) << offset);
@@ -113,7 +115,8 @@ fn starts(mut free: u128, units: u32) -> u128 {
 /// Length of the longest run of ones.
 fn longest_run(free: u128) -> u8 {
     // doubled[i] has a bit at each start of a run of 2^i ones.
-    let (mut doubled, mut steps) = ([free; 8], 0);
+    let mut doubled = [free; 8];
+    let mut steps = 0;
     while steps < 7 {
         let next = doubled[steps] & doubled[steps] >> (1 << steps);
         if next == 0 {
@@ -122,7 +125,8 @@ fn longest_run(free: u128) -> u8 {
         steps += 1;
         doubled[steps] = next;
     }
-    let (mut starts, mut length) = (doubled[steps], u8::from(free != 0) << steps);
+    let mut starts = doubled[steps];
+    let mut length = u8::from(free != 0) << steps;
     for step in (0..steps).rev() {
         let longer = starts & doubled[step].checked_shr(length.into()).unwrap_or(0);
         if longer != 0 {

@@ -136,11 +136,14 @@ impl Writer {
             return Some(self.store_leaf(&entries));
         };
         let mut all = self.take_branch(child, height);
-        let (mut start, mut emptied, mut first) = (0, 0..0, None);
+        let mut start = 0;
+        let mut emptied = 0..0;
+        let mut first = None;
         for at in 0..all.len() {
             let child = all.children[at];
             let end = start + child.entries;
-            let (from, to) = (ranks.start.clamp(start, end), ranks.end.clamp(start, end));
+            let from = ranks.start.clamp(start, end);
+            let to = ranks.end.clamp(start, end);
             if from < to {
                 first = first.or(Some(at));
                 match self.cut(child, below, from - start..to - start) {
@@ -174,8 +177,10 @@ impl Writer {
 
     /// Merges child `at` and the next one if one of them is small, and the other not large.
     fn merge(&mut self, all: &mut Branch, at: usize, height: u8) -> bool {
-        let (left, right) = (all.children[at], all.children[at + 1]);
-        let (left_size, right_size) = (node_size(left, height), node_size(right, height));
+        let left = all.children[at];
+        let right = all.children[at + 1];
+        let left_size = node_size(left, height);
+        let right_size = node_size(right, height);
         let (few, most) = limits(height);
         if left_size.min(right_size) >= few || left_size + right_size > most {
             return false;

@@ -32,7 +32,8 @@ impl Limits {
 
     /// Number of keys that a tree of this size can take, including the reserve.
     fn left(self, keys: u64, chunks: usize) -> u64 {
-        let (left, free) = (self.keys.saturating_sub(keys), self.chunks.saturating_sub(chunks));
+        let left = self.keys.saturating_sub(keys);
+        let free = self.chunks.saturating_sub(chunks);
         if free <= self.chunks / 16 {
             0
         } else if free <= self.chunks / 8 {

@@ -78,7 +78,8 @@ impl<'a> Separators<'a> {
     pub fn load(memory: Memory<'a>, block: Block, count: usize) -> Separators<'a> {
         let block = memory.words(block);
         let lengths = block[1].load(Relaxed);
-        let (prefix_length, tails) = ((lengths >> 32) as usize, lengths as u32 as usize);
+        let prefix_length = (lengths >> 32) as usize;
+        let tails = lengths as u32 as usize;
         let (prefix, rest) = block[2..].split_at(words(prefix_length));
         let (heads, rest) = rest.split_at(count);
         let (places, rest) = rest.split_at(if tails > 0 { count } else { 0 });
@@ -102,7 +103,8 @@ impl<'a> Separators<'a> {
 
     /// Units with one more separator.
     pub fn units_with(&self, key: &[u8]) -> u32 {
-        let (count, tail) = (self.heads.len() + 1, words(self.tail_of(key).len()));
+        let count = self.heads.len() + 1;
+        let tail = words(self.tail_of(key).len());
         let tails = self.tails.len() + tail;
         let places = if tails > 0 { count } else { 0 };
         units(2 + self.prefix.len() + count + places + tails)
@@ -110,7 +112,8 @@ impl<'a> Separators<'a> {
 
     /// Stores a copy in a new block, with another separator at `at`. Its tail follows the others.
     pub fn store_with(&self, at: usize, key: &[u8], version: Version, block: &[AtomicU64]) {
-        let (count, tail) = (self.heads.len() + 1, self.tail_of(key));
+        let count = self.heads.len() + 1;
+        let tail = self.tail_of(key);
         let tails = self.tails.len() + words(tail.len());
         Header { version, prefix: 0, count: count as u8 }.store(block);
         block[1].store((self.prefix_length as u64) << 32 | tails as u64, Relaxed);
@@ -150,7 +153,8 @@ impl<'a> Separators<'a> {
     /// As [`child_of`](Separators::child_of), if separator `first` is the first one with this head.
     fn past_equal_heads(&self, first: usize, wanted: u64, key: &[u8]) -> usize {
         let rest = self.tail_of(key);
-        let (mut from, mut to) = (first, first + count_less(&self.heads[first..], wanted + 1));
+        let mut from = first;
+        let mut to = first + count_less(&self.heads[first..], wanted + 1);
         while from < to {
             let middle = from + (to - from) / 2;
             let (tail, length) = self.tail(middle);
@@ -210,7 +214,8 @@ impl<'k> Encoded<'k> {
         };
         let start = prefix.len() + HEAD;
         let heads = keys.iter().map(|key| head(key, prefix.len())).collect();
-        let (mut places, mut tails) = (Vec::new(), Vec::new());
+        let mut places = Vec::new();
+        let mut tails = Vec::new();
         if keys.iter().any(|key| key.len() > start) {
             places.reserve_exact(keys.len());
             for key in keys.iter() {

@@ -122,7 +122,8 @@ fn check_tree(
         return;
     };
     let inner = Inner::load(view.memory, child, height);
-    let (separators, count) = (inner.separators().keys(), inner.len());
+    let separators = inner.separators().keys();
+    let count = inner.len();
     assert_eq!(separators.len() + 1, count);
     *used += u64::from(inner_units(count, height) + inner.separators().units());
     assert_eq!(inner.children().map(|child| child.entries).sum::<u32>(), child.entries);
@@ -136,7 +137,8 @@ fn check_tree(
 
 /// Checks the whole tree. Its memory has nothing but the published version and garbage.
 fn check(tree: &Tree, log: &Log) {
-    let (guard, mut used) = (pin(), 0);
+    let guard = pin();
+    let mut used = 0;
     let view = tree.view(&guard);
     if let Some(top) = view.root.top {
         check_tree(view, log, top, view.root.height, [&[], &[]], &mut used);
@@ -156,7 +158,9 @@ fn insert(tree: &Tree, log: &mut Log, key: &[u8]) -> Option<Location> {
 
 #[test]
 fn an_empty_tree_has_no_memory_and_answers_everything() {
-    let (tree, log, guard) = (Tree::default(), Log::default(), pin());
+    let tree = Tree::default();
+    let log = Log::default();
+    let guard = pin();
     let view = tree.view(&guard);
     assert_eq!((view.len(), view.is_empty(), tree.bytes()), (0, true, 0));
     assert_eq!((view.find(b"a", &log), view.rank(b"a", &log)), (Ok(None), Ok(0)));
@@ -172,7 +176,8 @@ fn an_empty_tree_has_no_memory_and_answers_everything() {
 
 #[test]
 fn a_batch_is_seen_as_a_whole_or_not_at_all() {
-    let (tree, mut log) = (Tree::new(), Log::default());
+    let tree = Tree::new();
+    let mut log = Log::default();
     (0..1_000_u32).for_each(|n| _ = insert(&tree, &mut log, &n.to_be_bytes()));
     let mut batch = tree.batch();
     for n in 0..3_000_u32 {
@@ -189,7 +194,8 @@ fn a_batch_is_seen_as_a_whole_or_not_at_all() {
 #[test]
 fn a_failed_read_changes_nothing() {
     for (_, key) in KINDS {
-        let (tree, mut log) = (Tree::new(), Log::default());
+        let tree = Tree::new();
+        let mut log = Log::default();
         for number in 0..600 {
             let location = log.append(&key(number));
             let mut batch = tree.batch();
@@ -211,7 +217,8 @@ fn a_failed_read_changes_nothing() {
 #[test]
 fn keys_that_are_searched_together_reach_their_leaves() {
     for (kind, key) in KINDS {
-        let (tree, mut log) = (Tree::new(), Log::default());
+        let tree = Tree::new();
+        let mut log = Log::default();
         let count = if kind == "zeros" { 300 } else { 5_000 };
         let keys: Vec<Vec<u8>> = (0..count).map(key).collect();
         keys.iter().for_each(|key| _ = insert(&tree, &mut log, key));
@@ -231,7 +238,8 @@ fn keys_that_are_searched_together_reach_their_leaves() {
 #[test]
 fn an_outdated_or_wrong_way_changes_no_result() {
     for (kind, key) in KINDS {
-        let (tree, mut log) = (Tree::new(), Log::default());
+        let tree = Tree::new();
+        let mut log = Log::default();
         let count = if kind == "zeros" { 300 } else { 6_000 };
         let mut model = std::collections::BTreeMap::new();
         for key in (0..count).step_by(3).map(key) {
@@ -268,7 +276,8 @@ fn an_outdated_or_wrong_way_changes_no_result() {
 #[test]
 fn a_known_record_is_replaced_without_a_read() {
     for (kind, key) in KINDS {
-        let (tree, mut log) = (Tree::new(), Log::default());
+        let tree = Tree::new();
+        let mut log = Log::default();
         let old: Vec<Location> = (0..200).map(|number| log.append(&key(number))).collect();
         let mut newest = std::collections::BTreeMap::new();
         for (number, old) in (0..).zip(&old) {
@@ -301,7 +310,8 @@ fn a_known_record_is_replaced_without_a_read() {
 #[test]
 fn a_cold_insert_reads_nearly_nothing() {
     for (kind, key) in &KINDS[..4] {
-        let (tree, mut log) = (Tree::new(), Log::default());
+        let tree = Tree::new();
+        let mut log = Log::default();
         (0..100_000).for_each(|number| _ = insert(&tree, &mut log, &key(number)));
         let reads = log.reads.get() as f64 / 100_000.0;
         println!("{kind}: {reads:.2} reads an insert");

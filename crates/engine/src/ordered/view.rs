@@ -196,7 +196,8 @@ impl<'a> View<'a> {
     ) -> Result<Range<u64>, R::Error> {
         let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
         let [from, to] = Cut::ends_of(bounds);
-        let (from, to) = (self.rank_at(from, records)?, self.rank_at(to, records)?);
+        let from = self.rank_at(from, records)?;
+        let to = self.rank_at(to, records)?;
         Ok(from..to.max(from))
     }
 
@@ -210,12 +211,14 @@ impl<'a> View<'a> {
         if self.root.top == other.root.top {
             return Ok(true);
         }
-        let (mine, others) = (self.ranks(range, records)?, other.ranks(range, records)?);
+        let mine = self.ranks(range, records)?;
+        let others = other.ranks(range, records)?;
         let mut left = mine.end - mine.start;
         if left != others.end - others.start {
             return Ok(false);
         }
-        let (mut cursor, mut other) = (self.cursor(mine.start), other.cursor(others.start));
+        let mut cursor = self.cursor(mine.start);
+        let mut other = other.cursor(others.start);
         loop {
             left = left.saturating_sub(cursor.skip_shared(&mut other) as u64);
             if left == 0 {

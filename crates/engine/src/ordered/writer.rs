@@ -160,7 +160,8 @@ impl Writer {
         new: Option<(&[u8], Target)>,
     ) -> Child {
         let Child { block, .. } = leaf;
-        let (old, version) = (self.header(block), self.version());
+        let old = self.header(block);
+        let version = self.version();
         if has_heads(old) {
             return self.splice_with_heads(leaf, at..at + removed, new);
         }
@@ -173,10 +174,12 @@ impl Writer {
         let entry = new.map(|(key, target)| tag(key, old.prefix.into()) | target.location.bits());
         let count = usize::from(old.count) - removed + usize::from(entry.is_some());
         let new = Header { version, count: count as u8, ..old };
-        let (old_units, new_units) = (leaf_units(old), leaf_units(new));
+        let old_units = leaf_units(old);
+        let new_units = leaf_units(new);
         let is_own = old.version == version && old_units == new_units;
         let target = if is_own { block } else { self.arena.take(Use::Leaves, new_units) };
-        let (from, to) = (self.arena.memory().words(block), self.arena.memory().words(target));
+        let from = self.arena.memory().words(block);
+        let to = self.arena.memory().words(target);
         let start = entries_start(old);
         let first = start + at;
         let rest = &from[first + removed..start + usize::from(old.count)];
@@ -207,13 +210,17 @@ impl Writer {
         removed: Range<usize>,
         added: Option<(&[u8], Target)>,
     ) -> Child {
-        let (old, before) = (self.header(leaf.block), leaf.entries as usize);
+        let old = self.header(leaf.block);
+        let before = leaf.entries as usize;
         let count = before - removed.len() + usize::from(added.is_some());
         let new = Header { version: self.version(), count: count as u8 | WITH_HEADS, ..old };
         let block =
             if new == old { leaf.block } else { self.arena.take(Use::Leaves, leaf_units(new)) };
-        let (from, to) = (self.arena.memory().words(leaf.block), self.arena.memory().words(block));
-        let (start, at, behind) = (entries_start(old), removed.start, count + removed.end - before);
+        let from = self.arena.memory().words(leaf.block);
+        let to = self.arena.memory().words(block);
+        let start = entries_start(old);
+        let at = removed.start;
+        let behind = count + removed.end - before;
         let old_heads = from[start + before..][..before * HEAD_WORDS].as_chunks().0;
         let new_heads = to[start + count..][..count * HEAD_WORDS].as_chunks::<HEAD_WORDS>().0;
         let lost = old_heads[removed.clone()].iter().map(|head| Head::load(head).elements());
@@ -336,7 +343,8 @@ impl Writer {
         let units = old.separators().units_with(separator);
         let separators = self.arena.take(Use::Inner, units);
         let block = self.arena.take(Use::Inner, inner_units(size + 1, height));
-        let (memory, version) = (self.arena.memory(), self.version());
+        let memory = self.arena.memory();
+        let version = self.version();
         let old = Inner::load(memory, node, height);
         old.separators().store_with(at, separator, version, memory.words(separators));
         inner::store_split(old, at, [left, right], version, memory.words(block));
@@ -367,8 +375,8 @@ impl Writer {
             return self.arena.free(node.block, leaf_units(header));
         };
         let inner = Inner::load(self.arena.memory(), node, height);
-        let (children, units): (Vec<Child>, _) =
-            (inner.children().collect(), inner.separators().units());
+        let children: Vec<Child> = inner.children().collect();
+        let units = inner.separators().units();
         children.into_iter().for_each(|child| self.free_own(child, below));
         if self.header(node.separators).version == self.version() {
             self.arena.free(node.separators, units);

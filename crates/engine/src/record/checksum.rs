@@ -40,7 +40,8 @@ mod tests {
     fn all_lengths_have_the_checksum_of_the_crate() {
         let bytes: Vec<u8> = (0..900_u32).map(|number| (number * number / 7) as u8).collect();
         for length in 0..bytes.len() - 8 {
-            let (start, bytes) = (length as u32 * 0x0040_1235, &bytes[length % 8..][..length]);
+            let start = length as u32 * 0x0040_1235;
+            let bytes = &bytes[length % 8..][..length];
             assert_eq!(super::append(start, bytes), crc32c::crc32c_append(start, bytes));
         }
     }

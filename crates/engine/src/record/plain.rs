@@ -22,7 +22,8 @@ impl<'a> PlainSet<'a> {
     #[inline]
     pub fn check(bytes: &'a [u8], salt: Salt, offset: u64) -> Option<PlainSet<'a>> {
         let header: &[u8; HEADER_LENGTH] = bytes.first_chunk()?;
-        let (kind, flags) = (header[24], header[25]);
+        let kind = header[24];
+        let flags = header[25];
         let key_length = usize::from(u16_at(header, 20)) + 1;
         let end = (HEADER_LENGTH + key_length) as u64 + u64::from(u32_at(header, 16));
         if kind != Kind::Set as u8 || flags & !(FLAG_MORE | TAG_BITS) != 0 || end > LONGEST {
@@ -65,7 +66,8 @@ mod tests {
 
     #[test]
     fn only_short_sets_without_an_expiry_time_are_plain() {
-        let (tag, sequence) = (SET.tag, SET.sequence);
+        let tag = SET.tag;
+        let sequence = SET.sequence;
         let expected = PlainSet { content: b"usernamejohnny", key_length: 8, tag, sequence };
         assert_eq!(PlainSet::check(&encoded(&SET), SALT, 64), Some(expected));
         for other in [

@@ -114,7 +114,8 @@ fn locate(disk: &dyn Disk, directory: &Path) -> Result<(Names, Content)> {
     let new = Names::new(directory, Layout::Segments);
     // Another program may rotate its logs meanwhile.
     let content = |names: &Names| retry_if_file_gone(|| Content::of(disk, names));
-    let (in_new, in_old) = (content(&new)?, content(&old)?);
+    let in_new = content(&new)?;
+    let in_old = content(&old)?;
     let is_old = match (in_old.is_store(), in_new.is_store()) {
         // Another program may have created a log, and not written to it yet. If it is of KVS1, it has no keys.
         (true, _) if in_old == Content::EmptyLogs => false,
@@ -149,7 +150,8 @@ impl Content {
         if files.iter().any(|file| names.manifest().ends_with(file)) {
             return Ok(Content::Store);
         }
-        let (mut foreign, mut has_empty_log) = (Vec::new(), false);
+        let mut foreign = Vec::new();
+        let mut has_empty_log = false;
         for file in files {
             if names.number(&file).is_none() {
                 foreign.extend((!names.is_expected(&file)).then_some(file));

@@ -430,7 +430,8 @@ impl Recovery<'_> {
             let covered = self.checkpoint.get(&segment.id).map_or(HEADER_LENGTH, |it| it.covered);
             self.report.bytes_replayed += segment.end().saturating_sub(covered);
         }
-        let (mut active, mut filled) = (None, Vec::new());
+        let mut active = None;
+        let mut filled = Vec::new();
         let mut unused = Vec::new();
         for segment in self.segments.all() {
             if segment.is_sealed() || self.options.access == StoreAccess::ReadOnly {

@@ -58,7 +58,8 @@ impl Recovery<'_> {
             for offset in offsets.into_iter().map(u64::from) {
                 // Pinned only briefly, here and below: each change of an ordered index replaces
                 // nodes, and their memory is free only once no thread is pinned.
-                let (guard, location) = (pin(), segment.location(offset));
+                let guard = pin();
+                let location = segment.location(offset);
                 let number = segment.record(&guard, offset, |_, record| {
                     record.key.clone_into(&mut key);
                     record.keyspace

@@ -157,7 +157,8 @@ impl Recovery<'_> {
                 Step::End => Malformed::Short,
                 Step::Bad(why) => why,
             };
-            let (bad, cut) = (scanner.offset(), tracker.start());
+            let bad = scanner.offset();
+            let cut = tracker.start();
             let side = if bad < floor { Side::Synced } else { Side::Unknown };
             let before = if bad == cut { Before::WholeBatch } else { Before::PartOfBatch };
             if has_writer && state == State::Open && side == Side::Unknown {
@@ -273,7 +274,8 @@ impl Recovery<'_> {
 pub(super) fn last_sequence(segment: &Segment, end: u64) -> Result<Option<Sequence>> {
     let file = segment.file();
     let mut scanner = Scanner::new(segment, &*file, HEADER_LENGTH, end);
-    let (mut last, mut corruption) = (None, None);
+    let mut last = None;
+    let mut corruption = None;
     loop {
         match scanner.step()? {
             Step::Record { record, .. } => (last, corruption) = (Some(record.sequence), None),

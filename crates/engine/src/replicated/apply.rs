@@ -49,7 +49,8 @@ impl Gathered {
 
     /// Applies all effects, or none after an error.
     fn apply(mut self, contents: &Contents, replicas: &Replicas, guard: &Guard) -> Result<()> {
-        let (mut wanted, mut found) = (Vec::new(), Vec::new());
+        let mut wanted = Vec::new();
+        let mut found = Vec::new();
         for changes in self.changes.chunks_mut(PREFETCHED) {
             wanted.clear();
             for (key, change) in &mut *changes {
@@ -108,7 +109,9 @@ impl ReplicatedLog {
             if places.len() == APPLIED_AT_ONCE && core.contents.segments.memory.is_exceeded() {
                 read_ahead(&places);
             }
-            let (mut applied, mut config, mut outcome) = (0, None, Ok(()));
+            let mut applied = 0;
+            let mut config = None;
+            let mut outcome = Ok(());
             for place in &places {
                 match self.apply_entry(place) {
                     Ok(carried) => config = carried.map(|bytes| (place.id, bytes)).or(config),
@@ -145,7 +148,8 @@ impl ReplicatedLog {
     /// Applies the effects of an entry, or none after an error. Returns the configuration in the
     /// entry, if it has one.
     fn apply_entry(&self, place: &Place) -> Result<Option<Vec<u8>>> {
-        let (core, guard) = (self.store.core(), pin());
+        let core = self.store.core();
+        let guard = pin();
         let mut config = None;
         place.segment.record(&guard, place.offset, |_, record| {
             let header = EntryHeader::decode(record.key).ok();

@@ -200,8 +200,9 @@ impl State {
         {
             return Err("the state has an unknown version");
         }
-        let (vote, config, dead) =
-            (usize::from(fixed[2]), u32_at(fixed, 55) as usize, u32_at(fixed, 59) as usize);
+        let vote = usize::from(fixed[2]);
+        let config = u32_at(fixed, 55) as usize;
+        let dead = u32_at(fixed, 59) as usize;
         let length = dead.checked_mul(16).and_then(|ranges| ranges.checked_add(vote + config));
         let rest = length.and_then(|length| value[FIXED..].split_at_checked(length));
         let (rest, pledge) = rest.ok_or(OTHER_LENGTH)?;
@@ -272,7 +273,8 @@ pub fn check_length(what: &'static str, actual: usize, maximum: usize) -> Result
     if actual <= maximum {
         return Ok(());
     }
-    let (actual, maximum) = (actual as u64, maximum as u64);
+    let actual = actual as u64;
+    let maximum = maximum as u64;
     Err(Error::TooLarge { what, actual, minimum: 0, maximum })
 }
 

@@ -349,7 +349,8 @@ fn read_ahead(places: &[Place]) {
         place.segment.id == next.segment.id && next.offset <= place.offset + place.length + MAX_GAP
     };
     for close in places.chunk_by(are_close) {
-        let (first, last) = (&close[0], &close[close.len() - 1]);
+        let first = &close[0];
+        let last = &close[close.len() - 1];
         let length = last.offset + last.length - first.offset;
         first.segment.file().will_need(first.offset, length as usize);
     }
@@ -376,7 +377,8 @@ pub(crate) fn read_entry(place: &Place) -> Result<LoggedEntry> {
             let mut batch = WriteBatch::new();
             each_effect(place, |record, _, _| {
                 batch.in_keyspace(record.keyspace);
-                let (tag, expires_at) = (record.tag, record.expires_at);
+                let tag = record.tag;
+                let expires_at = record.expires_at;
                 if let Some(value) = ValuePlace::of(record) {
                     let value = &read_value(place, value)?;
                     batch.push(record.key, Effect::Set { value, tag, expires_at });
@@ -419,7 +421,8 @@ pub fn each_effect(
 ) -> Result<()> {
     let mut offset = place.offset + place.header;
     while offset < place.offset + place.length {
-        let (mut length, mut shown) = (0, None);
+        let mut length = 0;
+        let mut shown = None;
         // Pinned for one effect only: the replay applies each one to the index at once.
         place.segment.record(&pin(), offset, |header, record| {
             length = header.record_length();

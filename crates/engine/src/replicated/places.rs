@@ -92,7 +92,8 @@ impl Run {
 
     fn place(&self, number: usize) -> Place {
         let Item { offset, length, sequence } = self.items[number];
-        let (id, first) = (self.id(number), Sequence(self.head.first.0 + u64::from(sequence)));
+        let id = self.id(number);
+        let first = Sequence(self.head.first.0 + u64::from(sequence));
         Place { id, first, offset: offset.into(), length: length.into(), ..self.head.clone() }
     }
 
@@ -197,7 +198,8 @@ impl Places {
             }
         }
         let item = Item::of(&place, &place).expect("a segment is shorter than 4 GiB");
-        let (entries_before, bytes_before) = (self.end(), self.all_bytes());
+        let entries_before = self.end();
+        let bytes_before = self.all_bytes();
         let run = Run { head: place, removed: 0, items: vec![item], entries_before, bytes_before };
         self.memory += run.memory();
         self.runs.push_back(run);

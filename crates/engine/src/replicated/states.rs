@@ -53,14 +53,17 @@ impl LockedLogs<'_> {
             RecordDraft::Effect { shard: ShardId(0), draft }
         };
         records.extend(operations.clone().map(effect));
-        let (mut written, mut changes) = (None, Vec::new());
+        let mut written = None;
+        let mut changes = Vec::new();
         self.appender.append(&records, claim_of(&records), |number, segment, placed| {
             let Placed { offset, length, sequence } = placed;
             if let Some(effect) = number.checked_sub(states.len()) {
                 let Operation { keyspace, key, effect } = effects.operation(effect);
                 let kind = if effect == Effect::Remove { Kind::Remove } else { Kind::Set };
-                let (hash, location) = (self.contents.hash(key), segment.location(offset));
-                let (old, way) = (None, Way::UNKNOWN);
+                let hash = self.contents.hash(key);
+                let location = segment.location(offset);
+                let old = None;
+                let way = Way::UNKNOWN;
                 let change = Change {
                     keyspace,
                     hash,

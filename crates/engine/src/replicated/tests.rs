@@ -102,8 +102,8 @@ fn a_tombstone_outlives_what_was_rewritten_before_it_took_effect() {
 fn what_was_removed_stays_so_though_an_older_entry_of_another_shard_waits() {
     let disk = SimDisk::new();
     let store = open(&disk);
-    let (waits, goes_on) =
-        (store.create_replica(ShardId(2)).unwrap(), store.create_replica(ShardId(1)).unwrap());
+    let waits = store.create_replica(ShardId(2)).unwrap();
+    let goes_on = store.create_replica(ShardId(1)).unwrap();
     waits.append(&[NewEntry { id: id(0), payload: Payload::NoOp }]).unwrap();
     let append = |index, batch: &WriteBatch| {
         goes_on.append(&[NewEntry { id: id(index), payload: Payload::Effects(batch) }]).unwrap();
@@ -160,8 +160,8 @@ fn effects_beside_a_bad_sector_are_read_once() {
 fn corruption_that_an_entry_meets_stops_its_own_log_alone() {
     let disk = SimDisk::new();
     let store = open(&disk);
-    let (log, other) =
-        (store.create_replica(ShardId(1)).unwrap(), store.create_replica(ShardId(2)).unwrap());
+    let log = store.create_replica(ShardId(1)).unwrap();
+    let other = store.create_replica(ShardId(2)).unwrap();
     let append = |log: &ReplicatedLog, index: u64, key: &str| {
         let mut batch = WriteBatch::new();
         batch.set("first", index.to_string()).set(key, index.to_string());
@@ -212,8 +212,8 @@ fn hide_behind_a_gap(gap: Gap) {
     let disk = SimDisk::new();
     let store = open(&disk);
     let compact = || store.core().compactor.run_background(Effort::Full).unwrap().segments;
-    let (waits, goes_on) =
-        (store.create_replica(ShardId(2)).unwrap(), store.create_replica(ShardId(1)).unwrap());
+    let waits = store.create_replica(ShardId(2)).unwrap();
+    let goes_on = store.create_replica(ShardId(1)).unwrap();
     for number in 0..15 {
         store.set(format!("live{number}"), [b'x'; 300]).unwrap();
         store.set("stale", [b'x'; 300]).unwrap();
@@ -312,8 +312,8 @@ fn what_belongs_to_no_entry_outlives_a_truncation_of_shard_0() {
         batch
     };
     // An entry that is never purged keeps its segment, and with it what is removed later.
-    let (kept, overruled) =
-        (store.create_replica(ShardId(1)).unwrap(), store.create_replica(ShardId(0)).unwrap());
+    let kept = store.create_replica(ShardId(1)).unwrap();
+    let overruled = store.create_replica(ShardId(0)).unwrap();
     kept.append(&[NewEntry { id: id(0), payload: Payload::Effects(&filled("removed")) }]).unwrap();
     kept.apply(EntryIndex(0)).unwrap();
     (0..10).for_each(|_| store.set("stale", vec![b'x'; 300]).unwrap());

@@ -33,7 +33,8 @@ impl Draft for RecordDraft<'_> {
                 return draft.record_of(*shard, sequence, batch);
             }
         };
-        let (keyspace, tag) = (KeyspaceNumber::DEFAULT, ValueTag::PLAIN);
+        let keyspace = KeyspaceNumber::DEFAULT;
+        let tag = ValueTag::PLAIN;
         Record { kind, batch, shard, keyspace, sequence, expires_at: None, tag, key, value }
     }
 

@@ -61,7 +61,8 @@ impl AbandonedRecords {
             let Some(segment) = self.contents.segments.by_id(segment) else { continue };
             offsets.sort_unstable();
             for offset in offsets {
-                let (guard, offset) = (pin(), u64::from(offset) * ALIGNMENT);
+                let guard = pin();
+                let offset = u64::from(offset) * ALIGNMENT;
                 if let Ok(header) = segment.header(&guard, offset) {
                     segment.add_stale(header.record_length());
                     self.contents.count_value_stale(&guard, segment.location(offset));

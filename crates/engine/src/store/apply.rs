@@ -91,7 +91,8 @@ impl Contents {
             Reporter(self).report(replacements, guard);
         }
         self.watching.changing(changes.clone().map(|(key, change)| (change.keyspace, key)));
-        let (mut hashed, mut ordered) = (Vec::new(), Vec::new());
+        let mut hashed = Vec::new();
+        let mut ordered = Vec::new();
         for LockedIndex { index, changes, .. } in indexes {
             match index {
                 IndexLock::Hashed(index) => hashed.push((index, changes)),

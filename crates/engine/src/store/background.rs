@@ -168,7 +168,8 @@ struct Work {
 /// Stops all writes if files of the open store were deleted. Later writes would be lost when the
 /// process ends.
 fn check_files(core: &Core) {
-    let (segments, names) = (core.contents.segments.all(), &core.contents.segments.names);
+    let segments = core.contents.segments.all();
+    let names = &core.contents.segments.names;
     let files = match core.options.disk.list(names.folder()) {
         Ok(files) => files,
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),

@@ -109,7 +109,8 @@ pub fn restore(
     options: &Options,
     mut progress: impl FnMut(Progress),
 ) -> Result<BackupReport> {
-    let (from, to) = (from.as_ref(), to.as_ref());
+    let from = from.as_ref();
+    let to = to.as_ref();
     let verified = crate::store::verify::verify_directory(from, options, |_| {})?;
     // The checkpoint is only a cache and is not copied.
     let names = recovery::find(&*options.disk, from)?;
@@ -150,7 +151,8 @@ fn copy_unchanging(
     segments.retain(|segment| segment.records_length() > 0);
     let mut manifest = core.contents.segments.manifest();
     let entry = |segment: &Arc<Segment>| {
-        let (synced, state) = (segment.end(), State::Sealed);
+        let synced = segment.end();
+        let state = State::Sealed;
         SegmentEntry { synced, state, ..segment.entry() }
     };
     manifest.segments = segments.iter().map(entry).collect();
@@ -291,7 +293,8 @@ impl<'a> StoreCopy<'a> {
     fn publish(&self, manifest: &Manifest) -> Result<()> {
         // This also makes the names of all other files durable.
         manifest.save(self.disk, &self.names)?;
-        let (unfinished, finished) = (self.names.folder(), self.directory.join(SEGMENTS));
+        let unfinished = self.names.folder();
+        let finished = self.directory.join(SEGMENTS);
         let renamed = self.disk.rename(unfinished, &finished);
         renamed.map_err(|error| Error::io("rename", unfinished, error))?;
         let synced = self.disk.sync_directory(self.directory);

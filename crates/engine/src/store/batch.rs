@@ -138,7 +138,8 @@ impl WriteBatch {
         value: impl AsRef<[u8]>,
         expires_at: impl Into<UnixMillis>,
     ) -> &mut WriteBatch {
-        let (tag, expires_at) = (ValueTag::PLAIN, Some(expires_at.into()));
+        let tag = ValueTag::PLAIN;
+        let expires_at = Some(expires_at.into());
         self.push(key.as_ref(), Effect::Set { value: value.as_ref(), tag, expires_at })
     }
 
@@ -178,7 +179,8 @@ impl WriteBatch {
             }
             Effect::Remove => StoredEffect::Remove,
         };
-        let (keyspace, key_length) = (self.keyspace, key.len());
+        let keyspace = self.keyspace;
+        let key_length = key.len();
         let room = self.bytes.len() - start - key_length;
         self.operations.push(Stored { keyspace, start, key_length, room, effect });
         self
@@ -198,7 +200,8 @@ impl WriteBatch {
             Effect::Remove => (&[][..], StoredEffect::Remove),
         };
         let is_last = number + 1 == self.operations.len();
-        let (stored, end) = (&mut self.operations[number], self.bytes.len());
+        let stored = &mut self.operations[number];
+        let end = self.bytes.len();
         let value_start = stored.start + stored.key_length;
         stored.effect = effect;
         if is_last && stored.start >= self.moved_end {
@@ -351,11 +354,12 @@ mod tests {
                 Effect::Set { value, tag, expires_at: None }
             }
         }
-        let (mut batch, mut random) = (WriteBatch::new(), fastrand::Rng::with_seed(1));
+        let mut batch = WriteBatch::new();
+        let mut random = fastrand::Rng::with_seed(1);
         let mut model: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
         for step in 0..5000_u32 {
-            let (key, value) =
-                (vec![step as u8; random.usize(..3)], vec![!step as u8; random.usize(..9)]);
+            let key = vec![step as u8; random.usize(..3)];
+            let value = vec![!step as u8; random.usize(..9)];
             match (random.u8(..10), random.usize(..=model.len())) {
                 (0, count) => {
                     batch.truncate(count);

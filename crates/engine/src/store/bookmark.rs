@@ -57,7 +57,8 @@ impl KvStore {
             Role::Survivors => (segment.id, segment.end()),
         };
         let offsets = segments.all().iter().map(applied).collect();
-        let (store, cleared) = (self.id(), self.cleared_sequences());
+        let store = self.id();
+        let cleared = self.cleared_sequences();
         Bookmark { store, first_unapplied, offsets, cleared, tail: Tail::default() }
     }
 

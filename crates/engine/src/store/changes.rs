@@ -188,7 +188,9 @@ fn change_of(store: &KvStore, record: &Record<'_>) -> Option<Change> {
         Kind::Remove => ChangeKind::Remove,
         Kind::Entry | Kind::State | Kind::Dictionary => return None,
     };
-    let (sequence, keyspace, key) = (record.sequence, record.keyspace, record.key.to_vec());
+    let sequence = record.sequence;
+    let keyspace = record.keyspace;
+    let key = record.key.to_vec();
     Some(Change { sequence, keyspace, key, kind, ends_batch: record.batch == Batch::Ends })
 }
 

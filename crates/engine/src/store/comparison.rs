@@ -104,7 +104,8 @@ mod tests {
         assert_eq!(verdict(&store, b"short", Comparison::default()), Verdict::Met);
         assert_eq!(verdict(&store, b"other", Comparison::default()), Verdict::Unmet);
 
-        let (long, mut comparison) = ([1; LONG_VALUE], Comparison::default());
+        let long = [1; LONG_VALUE];
+        let mut comparison = Comparison::default();
         let key = (KeyspaceNumber::DEFAULT, &b"key"[..]);
         for _ in 0..ATTEMPTS {
             store.set("key", long).unwrap();

@@ -161,7 +161,8 @@ impl Keyspace {
         expected: Option<Expected<'_>>,
         effect: &dyn Fn(Option<Current>) -> Effect<'a>,
     ) -> Result<SetOutcome> {
-        let (writer, keyspace) = (&self.core().writer, self.number());
+        let writer = &self.core().writer;
+        let keyspace = self.number();
         let mut comparison = Comparison::default();
         loop {
             let decided = writer.write_decided(|newest| {
@@ -222,7 +223,9 @@ impl Keyspace {
         key: impl AsRef<[u8]>,
         mut change: impl FnMut(Option<&[u8]>) -> Option<V>,
     ) -> Result<Option<V>> {
-        let (writer, keyspace, key) = (&self.core().writer, self.number(), key.as_ref());
+        let writer = &self.core().writer;
+        let keyspace = self.number();
+        let key = key.as_ref();
         let mut contender = Contender::new(&writer.turns, &*self.core().options.disk);
         let mut runs = 0;
         loop {
@@ -291,7 +294,8 @@ impl Keyspace {
     }
 
     fn change_lifetime(&self, key: &[u8], lifetime: Lifetime) -> Result<bool> {
-        let (core, keyspace) = (self.core(), self.number());
+        let core = self.core();
+        let keyspace = self.number();
         loop {
             let found = core.contents.read(&self.state, key, |record| {
                 (record.value.to_vec(), record.tag, record.sequence)

@@ -40,7 +40,8 @@ pub struct Contents {
 
 impl Contents {
     pub fn new(segments: Arc<Segments>, keyspaces: Keyspaces, access: StoreAccess) -> Contents {
-        let (hides_keys, closed) = (AtomicBool::new(false), AtomicBool::new(false));
+        let hides_keys = AtomicBool::new(false);
+        let closed = AtomicBool::new(false);
         let (metering, watching) = Default::default();
         Contents { segments, keyspaces, hides_keys, metering, watching, access, closed }
     }

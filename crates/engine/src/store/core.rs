@@ -78,7 +78,8 @@ impl Core {
         replicas: Replicas,
     ) -> Core {
         segments.reserve.divide(segments.shares(0));
-        let (replicas, signals) = (Arc::new(replicas), Arc::new(Signals::default()));
+        let replicas = Arc::new(replicas);
+        let signals = Arc::new(Signals::default());
         let contents = Arc::new(Contents::new(segments.clone(), keyspaces, options.access));
         let log_end = Arc::new(LogEnd::new(segments.clone(), active, options.segment_size));
         let syncer = Arc::new(Syncer::new(options.clone(), contents.clone(), log_end.clone()));

@@ -183,7 +183,8 @@ impl BatchWriter {
             let place = self.contents.value_place(guard, location)?;
             (self.contents.segments.referenced(place.segment, guard)?, place)
         } else {
-            let (offset, length) = (location.offset(), known.length);
+            let offset = location.offset();
+            let length = known.length;
             let place =
                 ValuePlace { segment: segment.id, offset, length, sequence: known.sequence };
             (segment, place)
@@ -266,7 +267,8 @@ impl Contents {
     /// The place of the value of the record at `location`. `None` if the record holds the value
     /// itself, or cannot be read.
     pub fn value_place(&self, guard: &Guard, location: Location) -> Option<ValuePlace> {
-        let (segment, offset) = (self.segment(location, guard), location.offset());
+        let segment = self.segment(location, guard);
+        let offset = location.offset();
         if !segment.has_deadlines() || segment.header(guard, offset).ok()?.kind() != Kind::Deadline
         {
             return None;
@@ -347,7 +349,8 @@ impl Contents {
         let Some(keyspace) = self.keyspaces.get(record.keyspace, &guard) else { return Ok(None) };
         let found = self.find(&guard, keyspace, self.hash(record.key), record.key)?;
         let Some((newer, length)) = found else { return Ok(None) };
-        let (owner, offset) = (self.segment(newer, &guard), newer.offset());
+        let owner = self.segment(newer, &guard);
+        let offset = newer.offset();
         // No checksum covers a header that is read alone: a flipped bit in its kind must not free
         // the value.
         let header = owner.header(&guard, offset)?;
@@ -416,9 +419,10 @@ mod tests {
 
     /// Whether the newest record of `key` refers to a value in another record.
     fn is_elsewhere(store: &KvStore, key: &str) -> bool {
-        let (core, guard) = (store.core(), pin());
-        let (hash, keyspace) =
-            (core.contents.hash(key.as_bytes()), core.contents.keyspaces.default_keyspace());
+        let core = store.core();
+        let guard = pin();
+        let hash = core.contents.hash(key.as_bytes());
+        let keyspace = core.contents.keyspaces.default_keyspace();
         let found = core.contents.find(&guard, keyspace, hash, key.as_bytes()).unwrap();
         let (location, _) = found.unwrap();
         core.contents.value_place(&guard, location).is_some()
@@ -579,7 +583,8 @@ mod tests {
         let contents = disk.contents(&segment.path);
         let place = contents.windows(300).position(|bytes| *bytes == film()).unwrap();
         disk.flip_bit(&segment.path, place as u64 + 7, 0);
-        let (mut scrub, mut found) = (store.begin_scrub().unwrap(), Vec::new());
+        let mut scrub = store.begin_scrub().unwrap();
+        let mut found = Vec::new();
         while scrub.left() > 0 {
             store.scrub(&mut scrub, 1 << 20, |place| found.push(place)).unwrap();
         }

@@ -51,11 +51,13 @@ fn places_by_version(
 
 impl Export<'_> {
     pub(super) fn new(keyspace: &Keyspace) -> Result<Export<'_>> {
-        let (contents, maintenance) = (keyspace.contents(), &keyspace.core().maintenance);
+        let contents = keyspace.contents();
+        let maintenance = &keyspace.core().maintenance;
         maintenance.check_may_lock()?;
         let keep = maintenance.lock();
         let snapshot = Snapshot::begin(&keyspace.open)?;
-        let ((places, mut failed), now) = (snapshot.locations(keyspace)?, snapshot.now());
+        let (places, mut failed) = snapshot.locations(keyspace)?;
+        let now = snapshot.now();
         drop(snapshot);
         let places = places_by_version(contents, places, &mut failed);
         let total = places.len() as u64;

@@ -53,7 +53,8 @@ impl KvStore {
         directory: impl AsRef<Path>,
         options: &Options,
     ) -> Result<Option<Box<dyn DiskLock>>> {
-        let (directory, options) = (directory.as_ref(), options.clone());
+        let directory = directory.as_ref();
+        let options = options.clone();
         let options = options.create(crate::Create::Never);
         match recovery::lock(&options, directory) {
             Ok((_, lock)) => Ok(Some(lock)),
@@ -234,8 +235,8 @@ impl KvStore {
     pub fn space(&self) -> Result<Space> {
         let core = self.core();
         core.contents.check_open()?;
-        let (reserve, folder) =
-            (&core.contents.segments.reserve, core.contents.segments.names.folder());
+        let reserve = &core.contents.segments.reserve;
+        let folder = core.contents.segments.names.folder();
         let free = core.contents.segments.disk.free_space(folder);
         let free = free.map_err(|error| Error::io("look at", folder, error))?;
         Ok(Space { free, reserved: reserve.held(), fullness: reserve.look() })
@@ -441,10 +442,12 @@ impl Keyspace {
 
     /// Number of keys other than `keys`, which must be distinct. Writers wait during the count.
     pub fn len_without<'k>(&self, keys: impl IntoIterator<Item = &'k [u8]>) -> Result<u64> {
-        let (core, keyspace) = (self.core(), &*self.state);
+        let core = self.core();
+        let keyspace = &*self.state;
         core.contents.check_open()?;
         let _pause = blind::complete(&core.contents.segments, keyspace);
-        let (_index, guard) = (keyspace.index.lock(), pin());
+        let _index = keyspace.index.lock();
+        let guard = pin();
         keys.into_iter().try_fold(keyspace.index.len(), |others, key| {
             let found = core.contents.find(&guard, keyspace, core.contents.hash(key), key)?;
             Ok(others - u64::from(found.is_some()))

@@ -91,7 +91,8 @@ impl LogOperation {
     fn of(record: &Record<'_>) -> LogOperation {
         let understood = match record.kind {
             Kind::Set => {
-                let (key, value) = (record.key.to_vec(), record.value.to_vec());
+                let key = record.key.to_vec();
+                let value = record.value.to_vec();
                 return LogOperation::Set { key, value };
             }
             Kind::Remove => return LogOperation::Remove { key: record.key.to_vec() },
@@ -182,8 +183,10 @@ pub fn read_log(
                     };
                     in_batch = record.batch == Batch::Continues;
                     let operation = LogOperation::of(&record);
-                    let (sequence, expires_at) = (record.sequence, record.expires_at);
-                    let (tag, keyspace) = (record.tag, record.keyspace);
+                    let sequence = record.sequence;
+                    let expires_at = record.expires_at;
+                    let tag = record.tag;
+                    let keyspace = record.keyspace;
                     let keyspace_name = match &named {
                         Some((known, name)) if *known == keyspace => Option::clone(name),
                         _ => found
@@ -230,7 +233,8 @@ fn read_kvs1(
     logs: &[Kvs1Log],
     mut visit: impl FnMut(LogRecord) -> ControlFlow<()>,
 ) -> Result<()> {
-    let (mut sequence, mut corruption) = (Sequence(0), Ok(()));
+    let mut sequence = Sequence(0);
+    let mut corruption = Ok(());
     let mut flow = ControlFlow::Continue(());
     for log in logs {
         let read = log.lines(disk, |line| {

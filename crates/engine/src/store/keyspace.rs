@@ -157,7 +157,8 @@ impl Keyspace {
 
     /// Sets the value of `key`. It does not expire.
     pub fn set(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
-        let (value, tag) = (value.as_ref(), ValueTag::PLAIN);
+        let value = value.as_ref();
+        let tag = ValueTag::PLAIN;
         let effect = Effect::Set { value, tag, expires_at: None };
         let operation = Operation { keyspace: self.number(), key: key.as_ref(), effect };
         self.core().compactor.await_credit(|| Claim::Growth);

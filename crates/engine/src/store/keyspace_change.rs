@@ -41,7 +41,8 @@ impl KeyspaceChange<'_> {
     pub fn adding(core: &Core) -> Result<KeyspaceChange<'_>> {
         core.contents.check_writable()?;
         let appender = core.syncer.sync_and_hold()?;
-        let (contents, abandoned) = (&*core.contents, &core.maintenance.abandoned);
+        let contents = &*core.contents;
+        let abandoned = &core.maintenance.abandoned;
         Ok(KeyspaceChange { contents, abandoned, appender })
     }
 
@@ -96,7 +97,8 @@ impl KeyspaceChange<'_> {
     }
 
     pub fn clear(mut self, keyspace: &KeyspaceState) -> Result<()> {
-        let (number, last) = (keyspace.number, self.contents.segments.last_sequence());
+        let number = keyspace.number;
+        let last = self.contents.segments.last_sequence();
         self.contents.keyspace(number, &pin())?;
         self.contents.segments.change_keyspaces(|catalog| {
             catalog.clear(number, last);
@@ -152,8 +154,9 @@ impl KeyspaceChange<'_> {
         tree: &Tree,
         range: (Bound<&[u8]>, Bound<&[u8]>),
     ) -> Result<Option<u64>> {
-        let (number, last, guard) =
-            (keyspace.number, self.contents.segments.last_sequence(), pin());
+        let number = keyspace.number;
+        let last = self.contents.segments.last_sequence();
+        let guard = pin();
         self.contents.keyspace(number, &guard)?;
         let (ranges, has_room) = self
             .contents

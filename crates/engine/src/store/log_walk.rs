@@ -91,7 +91,8 @@ impl LogPosition {
                 position = next_segment;
                 continue;
             }
-            let (file, end) = (segment.file(), segment.end());
+            let file = segment.file();
+            let end = segment.end();
             while position.offset < end {
                 if read == most {
                     return Ok(WalkStep::At(position));

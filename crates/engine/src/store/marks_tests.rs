@@ -7,7 +7,8 @@ use crate::{KvStore, UnixMillis, WriteBatch};
 
 /// The keys that a walk in steps of `most` records visits, with their marks.
 fn walk(store: &KvStore, visited: Visited, most: usize) -> Vec<(String, u8)> {
-    let (mut seen, mut position) = (Vec::new(), LogPosition::default());
+    let mut seen = Vec::new();
+    let mut position = LogPosition::default();
     loop {
         let step = position.walk(store, visited, most, |record| {
             seen.push((String::from_utf8(record.key.to_vec()).unwrap(), record.mark));

@@ -159,7 +159,8 @@ impl Reporter<'_> {
         for (keyspace, (old, new)) in changes.filter(|(it, _)| meter.covers(it.number)) {
             for (side, location) in sides.iter_mut().zip([old, new]) {
                 let Some(location) = location else { continue };
-                let (segment, offset) = (self.0.segment(location, guard), location.offset());
+                let segment = self.0.segment(location, guard);
+                let offset = location.offset();
                 let weight = self.weigh(&*meter, keyspace, segment, offset, guard);
                 side.push(((segment.id, offset), weight));
             }
@@ -235,7 +236,8 @@ fn key_at(segment: &Segment, offset: u64, header: &Header) -> Option<Vec<u8>> {
     if offset + header.record_length() > segment.end() {
         return None;
     }
-    let (file, key) = (segment.file(), header.key_range());
+    let file = segment.file();
+    let key = header.key_range();
     file.read(offset + key.start as u64, key.len()).ok().map(|key| key.into_owned())
 }
 
@@ -259,7 +261,8 @@ impl crate::KvStore {
     /// Reads at most so many records for the first count. Skips corrupt records, and the rest of a
     /// segment with a corrupt header. Only one thread may call this.
     pub fn count_some(&self, records: usize) {
-        let (contents, guard) = (self.contents(), crate::reclaim::pin());
+        let contents = self.contents();
+        let guard = crate::reclaim::pin();
         let mut segment = None::<Arc<Segment>>;
         for _ in 0..records {
             let Some((meter, next)) = contents.metering.meter().filter(|it| it.1 != END) else {
@@ -291,7 +294,8 @@ impl Reporter<'_> {
 
     /// Counts the record at `offset` if it is current, and moves the first count behind it.
     fn count_record(&self, meter: &dyn Meter, segment: &Segment, offset: u64, guard: &Guard) {
-        let (place, next_segment) = ((segment.id, offset), (SegmentId(segment.id.0 + 1), 0));
+        let place = (segment.id, offset);
+        let next_segment = (SegmentId(segment.id.0 + 1), 0);
         if offset >= segment.end() {
             return self
                 .advance(place, |_| if offset < segment.end() { place } else { next_segment });
@@ -307,7 +311,8 @@ impl Reporter<'_> {
         else {
             return self.advance(place, |_| behind);
         };
-        let (hash, location) = (self.0.hash(&key), segment.location(offset));
+        let hash = self.0.hash(&key);
+        let location = segment.location(offset);
         let weigh = || self.weigh(meter, keyspace, segment, offset, guard);
         // Read before the index is locked, as the value may not be in memory.
         let weight = keyspace.index.contains(guard, hash, &key, location).then(weigh);

@@ -141,7 +141,8 @@ impl BatchWriter {
         if turn.is_none() {
             self.turns.admit()?;
         }
-        let (claim, turn) = (Cell::new(Claim::Growth), Cell::from_mut(turn));
+        let claim = Cell::new(Claim::Growth);
+        let turn = Cell::from_mut(turn);
         let decide = |newest: &Newest<'_>| -> Result<Decision<W, D>> {
             let decision = decide(newest)?;
             if let Decision::Write(operations) = &decision {

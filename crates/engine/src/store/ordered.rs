@@ -149,7 +149,8 @@ impl Keyspace {
 
     fn remove_all(&self, range: &Owned) -> Result<u64> {
         if self.count(range.bounds())? > FEW_KEYS && self.core().options.keep_changes.is_zero() {
-            let (tree, change) = (self.tree()?, KeyspaceChange::removing(self.core())?);
+            let tree = self.tree()?;
+            let change = KeyspaceChange::removing(self.core())?;
             if let Some(removed) = change.remove_range(&self.state, tree, range.bounds())? {
                 return Ok(removed);
             }
@@ -198,7 +199,8 @@ impl Keyspace {
 
     /// Searches the tree, while no record that it refers to is removed.
     fn look<T>(&self, mut search: impl FnMut(&Tree, &LogKeys<'_>) -> Result<T>) -> Result<T> {
-        let (contents, tree) = (self.contents(), self.tree()?);
+        let contents = self.contents();
+        let tree = self.tree()?;
         contents.check_open()?;
         retry_if_file_gone(|| {
             search(tree, &LogKeys { segments: &contents.segments, guard: &pin() })

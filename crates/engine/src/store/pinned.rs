@@ -37,7 +37,8 @@ impl PinnedValue {
     }
 
     pub(super) fn read(keyspace: &Keyspace, key: &[u8]) -> Result<Option<PinnedValue>> {
-        let (contents, writers) = (keyspace.contents(), keyspace.core().options.writers);
+        let contents = keyspace.contents();
+        let writers = keyspace.core().options.writers;
         let lock = || keyspace.open.directory_lock();
         contents.check_open()?;
         let guard = pin();

@@ -98,7 +98,8 @@ mod tests {
     }
 
     fn scrub(store: &KvStore) -> CorruptPlace {
-        let (mut scrub, mut found) = (store.begin_scrub().unwrap(), Vec::new());
+        let mut scrub = store.begin_scrub().unwrap();
+        let mut found = Vec::new();
         while store.scrub(&mut scrub, 1 << 20, |place| found.push(place)).unwrap()
             == ScanStatus::InProgress
         {}
@@ -182,8 +183,8 @@ mod tests {
     fn an_entry_that_writes_a_hidden_key_is_not_applied_and_nothing_else_suffers() {
         let disk = SimDisk::new();
         let store = open(&disk).unwrap();
-        let (log, other) =
-            (store.create_replica(ShardId(3)).unwrap(), store.create_replica(ShardId(4)).unwrap());
+        let log = store.create_replica(ShardId(3)).unwrap();
+        let other = store.create_replica(ShardId(4)).unwrap();
         let write = |log: &crate::ReplicatedLog, index, keys: &[&str]| {
             let mut batch = WriteBatch::new();
             keys.iter().for_each(|key| _ = batch.set(key, format!("value {index}")));

@@ -102,7 +102,8 @@ impl Reader<'_> {
         part: crate::ValuePart<'_>,
         mut take: impl FnMut(EntryRef<'_>, usize) -> R,
     ) -> Result<Option<R>> {
-        let (keyspace, mut taken) = (self.keyspace, None);
+        let keyspace = self.keyspace;
+        let mut taken = None;
         let take =
             &mut |record: &Record<'_>, length| taken = Some(take(EntryRef::of(record), length));
         let exists = keyspace.contents().read_part(
@@ -156,7 +157,8 @@ impl Reader<'_> {
     /// Whether a plain set of `key` would now have to wait for the device. It need not if the old
     /// record is in memory, or if it can be read later. Notes no miss.
     pub fn set_needs_disk(&self, key: &[u8]) -> bool {
-        let (contents, replicas) = (self.keyspace.contents(), &self.keyspace.core().replicas);
+        let contents = self.keyspace.contents();
+        let replicas = &self.keyspace.core().replicas;
         let wanted = (&*self.keyspace.state, contents.hash(key), key);
         super::previous::displaceable(contents, replicas, &self.guard, wanted).is_none()
             && super::previous::is_cold(contents, &self.guard, wanted)
@@ -164,7 +166,8 @@ impl Reader<'_> {
 
     /// Whether the record of `key` has at most `bytes`, and contains its value. Reads only its start.
     pub fn is_short(&self, key: &[u8], bytes: u64) -> bool {
-        let (contents, mut is_short) = (self.keyspace.contents(), false);
+        let contents = self.keyspace.contents();
+        let mut is_short = false;
         let found = self.keyspace.state.index.find(&self.guard, contents.hash(key), key, |place| {
             let found = contents.match_key(place, key, &self.guard)?;
             is_short =
@@ -177,7 +180,8 @@ impl Reader<'_> {
     /// Loads the data that is needed to read these keys into the CPU cache, for all keys in
     /// parallel. Ignores keys after the first [`MAX_PREFETCH`](Reader::MAX_PREFETCH).
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
-        let (contents, state) = (self.keyspace.contents(), &*self.keyspace.state);
+        let contents = self.keyspace.contents();
+        let state = &*self.keyspace.state;
         if let Ok(tree) = self.keyspace.tree() {
             let keys = keys.take(Self::MAX_PREFETCH);
             let mut records =

@@ -86,7 +86,9 @@ impl Keyspace {
         let contents = self.contents();
         contents.check_open()?;
         let count = count.max(1);
-        let (mut next, mut visited, mut corruption) = (Some(position), 0, None);
+        let mut next = Some(position);
+        let mut visited = 0;
+        let mut corruption = None;
         while let Some(from) = next
             && visited < count
         {
@@ -183,7 +185,8 @@ impl Keyspace {
         count: usize,
         guard: &Guard,
     ) -> Result<(Vec<Location>, Scanned)> {
-        let (contents, mut displaced) = (self.contents(), Vec::new());
+        let contents = self.contents();
+        let mut displaced = Vec::new();
         let (mut places, next) =
             locations_from(self.hashed_index()?, position, count, &mut displaced);
         let unread: Vec<_> = displaced.iter().map(|displaced| displaced.entry.location()).collect();
@@ -238,7 +241,8 @@ fn locations_from(
     count: usize,
     displaced: &mut Vec<Displaced>,
 ) -> (Vec<Location>, Option<ScanPosition>) {
-    let (mut found, mut next) = (Vec::new(), Some(position));
+    let mut found = Vec::new();
+    let mut next = Some(position);
     while let Some(from) = next
         && found.len() < count
         && let Some(table) = TableNumber::new(from.table())
@@ -288,7 +292,8 @@ mod tests {
         let mut batch = crate::WriteBatch::new();
         batch.set("lasts", "x").set_expiring("expires", "x", deadline);
         store.write_unsynced(&batch).unwrap();
-        let (mut seen, mut position) = (Vec::new(), Some(ScanPosition::START));
+        let mut seen = Vec::new();
+        let mut position = Some(ScanPosition::START);
         while let Some(at) = position {
             let show = |key: &[u8], deadline| seen.push((key.to_vec(), deadline));
             position = store.scan_deadlines(at, 1, show).unwrap();
@@ -299,7 +304,8 @@ mod tests {
     #[test]
     fn values_with_some_tags_are_shown_along_with_those_that_expire() {
         let store = store();
-        let (wanted, other) = (ValueTag::new(4), ValueTag::new(3));
+        let wanted = ValueTag::new(4);
+        let other = ValueTag::new(3);
         let deadline = Some(UnixMillis(store.now().0 + 60_000));
         let mut batch = crate::WriteBatch::new();
         for (key, tag, expires_at) in [
@@ -311,7 +317,8 @@ mod tests {
             batch.push(key.as_bytes(), Effect::Set { value: b"x", tag, expires_at });
         }
         store.write_unsynced(&batch).unwrap();
-        let (mut seen, mut position) = (BTreeMap::new(), Some(ScanPosition::START));
+        let mut seen = BTreeMap::new();
+        let mut position = Some(ScanPosition::START);
         while let Some(at) = position {
             let show = |entry: EntryRef<'_>| _ = seen.insert(entry.key.to_vec(), entry.expires_at);
             position = store.scan_expiring_or(at, 1, |tag| tag == wanted, show).unwrap();
@@ -325,7 +332,8 @@ mod tests {
     }
 
     fn all(store: &KvStore, count: usize) -> BTreeMap<Vec<u8>, usize> {
-        let (mut seen, mut position) = (BTreeMap::new(), Some(ScanPosition::START));
+        let mut seen = BTreeMap::new();
+        let mut position = Some(ScanPosition::START);
         while let Some(at) = position {
             assert_eq!(ScanPosition::from_number(at.number()), Some(at));
             let show = |entry: EntryRef<'_>| *seen.entry(entry.key.to_vec()).or_insert(0) += 1;
@@ -353,7 +361,9 @@ mod tests {
         for number in 0..200 {
             store.set(format!("key {number}"), "x").unwrap();
         }
-        let (mut seen, mut position, mut step) = (BTreeMap::new(), Some(ScanPosition::START), 0);
+        let mut seen = BTreeMap::new();
+        let mut position = Some(ScanPosition::START);
+        let mut step = 0;
         while let Some(at) = position {
             position = store.scan(at, 5, |e| _ = seen.insert(e.key.to_vec(), ())).unwrap().next;
             store.remove(format!("key {}", 100 + step % 100)).unwrap();
@@ -379,7 +389,8 @@ mod tests {
         assert_eq!(all(&store, 10).len(), 1000);
         assert_eq!(disk.cold_reads(), 0);
         disk.evict_pages();
-        let (mut expiring, mut position) = (0, Some(ScanPosition::START));
+        let mut expiring = 0;
+        let mut position = Some(ScanPosition::START);
         while let Some(at) = position {
             position = store.scan_deadlines(at, 10, |_, _| expiring += 1).unwrap();
         }

@@ -163,7 +163,9 @@ impl Scrubber<'_> {
             let part = scanner.offset()..scanner.next_valid()?;
             scanner.seek(part.end);
             let guard = pin();
-            let (start, lost, mut lives) = (part.start, part.clone(), false);
+            let start = part.start;
+            let lost = part.clone();
+            let mut lives = false;
             for offset in self.contents.live_records_in(segment, part) {
                 let error = Error::corrupt(&segment.path, offset, why.describe());
                 let key = self.key_at(offset, &guard);
@@ -193,7 +195,8 @@ impl Scrubber<'_> {
 
     fn repair_record(&self, offset: u64, key: &[u8], value: &[u8]) -> Result<Repaired> {
         let segment = self.segment;
-        let (file, path) = (segment.file(), &segment.path);
+        let file = segment.file();
+        let path = &segment.path;
         let read = |length: u64| {
             let length = length.min(segment.end().saturating_sub(offset)) as usize;
             file.read_copy(offset, length).map_err(|error| Error::io("read", path, error))
@@ -252,7 +255,8 @@ impl Scrubber<'_> {
     fn rewrite(&self, offset: u64, bytes: &[u8]) -> Result<()> {
         let segment = self.segment;
         self.contents.check_writable()?;
-        let (file, path) = (segment.file(), &segment.path);
+        let file = segment.file();
+        let path = &segment.path;
         let failed = |error| Error::io("write", path, error);
         if !segment.is_sealed() {
             file.write_at(offset, bytes).map_err(failed)?;
@@ -270,10 +274,11 @@ impl Scrubber<'_> {
         let segment = self.segment;
         let file = segment.file();
         let header = Header::decode(&file.read_copy(offset, record::HEADER_LENGTH).ok()?).ok()?;
-        let (key, keyspace) = (header.key_range(), header.keyspace());
+        let key = header.key_range();
+        let keyspace = header.keyspace();
         let key = file.read_copy(offset + key.start as u64, key.len()).ok()?;
-        let (index, place) =
-            (&self.contents.keyspaces.get(keyspace, guard)?.index, segment.location(offset));
+        let index = &self.contents.keyspaces.get(keyspace, guard)?.index;
+        let place = segment.location(offset);
         let leads_here = index.contains(guard, self.contents.hash(&key), &key, place);
         let is_matched = || segment.match_key(guard, offset, &key).is_ok_and(|f| f.is_some());
         (leads_here && is_matched()).then_some((keyspace, key))
@@ -306,7 +311,8 @@ mod tests {
     }
 
     fn scrub(store: &KvStore) -> Vec<CorruptPlace> {
-        let (mut scrub, mut found) = (store.begin_scrub().unwrap(), Vec::new());
+        let mut scrub = store.begin_scrub().unwrap();
+        let mut found = Vec::new();
         while store.scrub(&mut scrub, 1, |place| found.push(place)).unwrap()
             == ScanStatus::InProgress
         {}
@@ -346,7 +352,8 @@ mod tests {
         for (key, value) in [("key 3", "value <3>"), ("key 399", "value <399>")] {
             corrupt(&disk, value.as_bytes());
             let error = store.get(key).unwrap_err();
-            let (key, value) = (key.as_bytes(), value.as_bytes());
+            let key = key.as_bytes();
+            let value = value.as_bytes();
             assert_eq!(store.repair_record(&error, key, b"value <?>").unwrap(), Repaired::No);
             assert_eq!(store.repair_record(&error, key, b"longer value").unwrap(), Repaired::No);
             assert_eq!(scrub(&store).len(), 1);

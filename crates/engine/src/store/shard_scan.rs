@@ -131,7 +131,8 @@ impl ShardScan {
         let Some((segment, from, end)) = self.next_part(contents) else {
             return Ok(ScanStatus::Complete);
         };
-        let (segments, bytes) = (&contents.segments, bytes.max(1));
+        let segments = &contents.segments;
+        let bytes = bytes.max(1);
         let mut remaining = match self.current.take().filter(|it| it.segment == segment.id) {
             Some(remaining) => Remaining { end: end.min(remaining.end), ..remaining },
             None => {
@@ -231,7 +232,8 @@ impl Part<'_> {
         if self.contents.is_expired(record.expires_at) {
             return Ok(());
         }
-        let (location, hash) = (self.segment.location(offset), self.contents.hash(record.key));
+        let location = self.segment.location(offset);
+        let hash = self.contents.hash(record.key);
         let Some(keyspace) = self.contents.keyspaces.get(record.keyspace, self.guard) else {
             return Ok(());
         };
@@ -260,7 +262,8 @@ impl Part<'_> {
 
     /// Skips corrupt data if no key needs it.
     fn pass(&self, scanner: &mut Scanner<'_>, why: Malformed) -> Result<()> {
-        let (from, to) = (scanner.offset(), scanner.next_valid()?);
+        let from = scanner.offset();
+        let to = scanner.next_valid()?;
         if let Some(lost) = self.contents.live_records_in(self.segment, from..to).min() {
             return Err(Error::corrupt(&self.segment.path, lost, why.describe()));
         }
@@ -370,7 +373,8 @@ mod tests {
         write_copies();
         let bytes_read = |wanted: fn(&[u8]) -> bool| {
             let mut scan = store.begin_shard_scan(ShardId(1)..=ShardId(1), before).unwrap();
-            let (start, mut shown) = (disk.bytes_read(), 0);
+            let start = disk.bytes_read();
+            let mut shown = 0;
             while store.scan_shard(&mut scan, 1 << 20, wanted, |_| shown += 1).unwrap()
                 == ScanStatus::InProgress
             {}

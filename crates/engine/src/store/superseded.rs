@@ -55,8 +55,11 @@ mod tests {
             let change = |(keyspace, key): &(u16, &'static str)| {
                 let keyspace = KeyspaceNumber(*keyspace);
                 let hash = KeyHash::of(HashSeed(1), key.as_bytes());
-                let (length, sequence, kind) = (1, Sequence(1), Kind::Set);
-                let (old, way) = (None, Way::UNKNOWN);
+                let length = 1;
+                let sequence = Sequence(1);
+                let kind = Kind::Set;
+                let old = None;
+                let way = Way::UNKNOWN;
                 let change = Change {
                     content: crate::ordered::Content::Plain,
                     keyspace,

@@ -60,7 +60,8 @@ impl BatchWriter {
                 seen.claim = claim;
                 let mut appender = self.log_end.lock();
                 let last = self.append(&mut appender, &operations, &seen)?;
-                let (changes, values) = (appender.changes.clone(), ManuallyDrop::new(seen.values));
+                let changes = appender.changes.clone();
+                let values = ManuallyDrop::new(seen.values);
                 Ok(Appended { changes, last, retirements, values })
             },
         )
@@ -115,7 +116,8 @@ mod tests {
     #[test]
     fn what_is_appended_shows_when_it_is_applied() {
         let store = store();
-        let (mut first, mut second) = (WriteBatch::new(), WriteBatch::new());
+        let mut first = WriteBatch::new();
+        let mut second = WriteBatch::new();
         first.set("a", "1").set("b", "1");
         second.set("a", "2").remove("b");
         let one = store.append(&first).unwrap();

@@ -44,7 +44,8 @@ impl VerifyReport {
 
 /// Verifies an open store.
 pub(super) fn verify_open(core: &Core, progress: impl FnMut(Progress)) -> Result<VerifyReport> {
-    let (contents, maintenance) = (&*core.contents, &core.maintenance);
+    let contents = &*core.contents;
+    let maintenance = &core.maintenance;
     maintenance.check_may_lock()?;
     // Prevents segments from being removed meanwhile.
     let _survivors = maintenance.lock();
@@ -90,7 +91,8 @@ fn verify_closed(
     if !kvs1_logs.is_empty() {
         return verify_kvs1(disk, &kvs1_logs, progress);
     }
-    let (skip, records_only) = (OnCorruption::Skip, Trust::RecordsOnly);
+    let skip = OnCorruption::Skip;
+    let records_only = Trust::RecordsOnly;
     let found = recovery::recover_with(options, names, skip, records_only, progress)?;
     let segments = found.segments.all();
     let mut report = VerifyReport {
@@ -114,7 +116,8 @@ fn verify_kvs1(
     let lengths = logs.iter().map(|log| log.length(disk)).collect::<Result<Vec<_>>>()?;
     let total = lengths.iter().sum();
     for (log, length) in logs.iter().zip(lengths) {
-        let (before, mut reported) = (report.bytes, 0);
+        let before = report.bytes;
+        let mut reported = 0;
         let read = log.lines(disk, |line| {
             match line.command {
                 Ok(_) => report.records += 1,
@@ -138,7 +141,8 @@ fn verify_kvs1(
 }
 
 fn verify_lists(contents: &Contents, report: &mut VerifyReport) {
-    let (disk, names) = (&*contents.segments.disk, &contents.segments.names);
+    let disk = &*contents.segments.disk;
+    let names = &contents.segments.names;
     match Manifest::load(disk, names) {
         Ok(Some(_)) => {}
         Ok(None) => {

@@ -306,7 +306,8 @@ impl BatchWriter {
             wanted.clear();
             let mut unread = Vec::new();
             for (number, operation) in operations.iter().enumerate() {
-                let (keyspace, hash) = (keyspace_of(operation)?, contents.hash(operation.key));
+                let keyspace = keyspace_of(operation)?;
+                let hash = contents.hash(operation.key);
                 keyspace.index.touch(guard, hash);
                 match (keyspace, hash, operation.key) {
                     key if is_blind(operation, key) => unread.push((found.len() + number, hash)),

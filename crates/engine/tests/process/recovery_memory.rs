@@ -18,7 +18,8 @@ fn old_nodes_are_freed_while_many_removes_are_replayed() {
     let disk = SimDisk::new();
     let store = open(&disk);
     let events = store.keyspace("events", Keyspace::ordered()).unwrap();
-    let (mut added, mut removed) = (WriteBatch::new(), WriteBatch::new());
+    let mut added = WriteBatch::new();
+    let mut removed = WriteBatch::new();
     for number in 0..50_000_u32 {
         added.set(number.to_be_bytes(), "");
         removed.remove(number.to_be_bytes());

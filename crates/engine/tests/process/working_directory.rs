@@ -8,7 +8,8 @@ use aryavarth::{KvStore, Options};
 fn a_store_that_was_opened_by_a_relative_path_stays_there() {
     let _alone = crate::alone();
     let scratch = tempfile::tempdir().unwrap();
-    let (one, other) = (scratch.path().join("one"), scratch.path().join("other"));
+    let one = scratch.path().join("one");
+    let other = scratch.path().join("other");
     fs::create_dir(&one).unwrap();
     fs::create_dir(&other).unwrap();
     let original = std::env::current_dir().unwrap();

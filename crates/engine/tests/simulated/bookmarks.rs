@@ -38,12 +38,14 @@ fn contents(store: &KvStore) -> BTreeMap<Vec<u8>, Vec<u8>> {
 
 #[test]
 fn changes_are_found_after_a_crash_at_each_call_of_a_compaction() {
-    let (mut found, mut lost) = (0, 0);
+    let mut found = 0;
+    let mut lost = 0;
     for call in 0.. {
         let disk = SimDisk::new();
         let store = open(&disk);
         (0..40).for_each(|key| store.set([key], [0; 200]).unwrap());
-        let (saved, before) = (store.bookmark().save(&store).unwrap(), contents(&store));
+        let saved = store.bookmark().save(&store).unwrap();
+        let before = contents(&store);
         for round in 1..5 {
             (0..40).step_by(3).for_each(|key| store.set([key], [round; 200]).unwrap());
             store.remove([3 * round + 1]).unwrap();

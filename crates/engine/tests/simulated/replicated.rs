@@ -127,8 +127,8 @@ fn what_is_truncated_never_comes_back() {
 fn compaction_leaves_what_is_not_purged() {
     let disk = SimDisk::new();
     let store = open(&disk);
-    let (log, other) =
-        (store.create_replica(ShardId(1)).unwrap(), store.create_replica(ShardId(2)).unwrap());
+    let log = store.create_replica(ShardId(1)).unwrap();
+    let other = store.create_replica(ShardId(2)).unwrap();
     set(&other, 1, 0, "slow", "1");
     for index in 0..60 {
         set(&log, 1, index, "key", &format!("{index:0200}"));

@@ -19,7 +19,8 @@ impl Wake for Unpark {
 
 fn block_on<F: Future>(future: F) -> F::Output {
     let waker = Arc::new(Unpark(thread::current())).into();
-    let (mut context, mut future) = (Context::from_waker(&waker), pin!(future));
+    let mut context = Context::from_waker(&waker);
+    let mut future = pin!(future);
     loop {
         match future.as_mut().poll(&mut context) {
             Poll::Ready(output) => return output,
@@ -80,7 +81,8 @@ fn flush_waits_for_all_that_was_submitted_before() {
         let submitted = AtomicU64::new(0);
         thread::scope(|scope| {
             for writer in 0..4 {
-                let (store, submitted) = (&store, &submitted);
+                let store = &store;
+                let submitted = &submitted;
                 scope.spawn(move || {
                     for number in 0..50 {
                         // Dropped: the batch is written all the same.

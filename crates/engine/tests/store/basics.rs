@@ -194,8 +194,9 @@ fn keys_expire() {
 #[test]
 fn a_backup_is_a_store_of_that_moment() {
     let directory = tempfile::tempdir().unwrap();
-    let (first, second, third) =
-        (directory.path().join("a"), directory.path().join("b"), directory.path().join("c"));
+    let first = directory.path().join("a");
+    let second = directory.path().join("b");
+    let third = directory.path().join("c");
     let store = KvStore::open_with(&first, Options::tiny()).unwrap();
     for i in 0..300 {
         store.set(format!("k{i}"), format!("v{i}")).unwrap();

@@ -55,7 +55,8 @@ fn a_snapshot_is_a_state_that_the_store_had() {
     let options = Options::default().segment_size(1 << 20).durability(Durability::Os);
     let options = options.maintenance(Maintenance::Manual);
     let store = KvStore::open_with(directory.path(), options).unwrap();
-    let (stopped, read) = (AtomicBool::new(false), AtomicU64::new(0));
+    let stopped = AtomicBool::new(false);
+    let read = AtomicU64::new(0);
     thread::scope(|scope| {
         scope.spawn(|| write_until(&stopped, &read, &store));
         let _stop = Stop(&stopped);

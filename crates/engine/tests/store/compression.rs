@@ -99,13 +99,17 @@ fn json_sessions_take_a_third_of_their_space() {
     let session = |number: u64| {
         let draw = |field: u64| random(number << 8 | field);
         let item = |it: u64| {
-            let (id, quantity, price) = (draw(it) >> 16, draw(it + 1) % 9, draw(it + 2) % 99_999);
+            let id = draw(it) >> 16;
+            let quantity = draw(it + 1) % 9;
+            let price = draw(it + 2) % 99_999;
             format!(
                 r#"{{"product_id":"{id:x}","quantity":{quantity},"price_cents":{price},"currency":"EUR"}}"#
             )
         };
         let cart: Vec<_> = (0..2 + draw(0) % 3).map(|it| item(10 + 3 * it)).collect();
-        let (token, mail, time) = ([draw(1), draw(2)], draw(3) >> 24, draw(4) % 99_999_999);
+        let token = [draw(1), draw(2)];
+        let mail = draw(3) >> 24;
+        let time = draw(4) % 99_999_999;
         format!(
             r#"{{"user_id":{number},"token":"{:016x}{:016x}","email":"u{mail:x}@example.org","created_at":17{time},"roles":["member"],"agent":"Mozilla/5.0 (X11; Linux x86_64) Gecko/20100101 Firefox/{}.0","cart":[{}]}}"#,
             token[0],

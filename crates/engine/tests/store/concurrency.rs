@@ -64,7 +64,8 @@ struct Progress {
 
 impl Progress {
     fn new(number: usize) -> Progress {
-        let (started, done) = (AtomicU64::new(0), AtomicU64::new(0));
+        let started = AtomicU64::new(0);
+        let done = AtomicU64::new(0);
         Progress { is_removed_at_times: !number.is_multiple_of(3), started, done }
     }
 
@@ -169,7 +170,8 @@ fn writers_and_readers(durability: Durability, rounds: u64) {
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
                 scope.spawn({
-                    let (keys, store) = (&keys, &store);
+                    let keys = &keys;
+                    let store = &store;
                     move || keys.write(store, writer, rounds)
                 })
             })
@@ -177,7 +179,9 @@ fn writers_and_readers(durability: Durability, rounds: u64) {
         let readers: Vec<_> = (0..READERS)
             .map(|reader| {
                 scope.spawn({
-                    let (keys, store, stop) = (&keys, &store, &stop);
+                    let keys = &keys;
+                    let store = &store;
+                    let stop = &stop;
                     move || keys.read(store, reader, stop)
                 })
             })
@@ -286,7 +290,9 @@ fn only_one_takes_a_key_that_is_absent() {
         let outcomes = Mutex::new(Vec::new());
         std::thread::scope(|scope| {
             for thread in 0..WRITERS {
-                let (store, outcomes, key) = (&store, &outcomes, &key);
+                let store = &store;
+                let outcomes = &outcomes;
+                let key = &key;
                 scope.spawn(move || {
                     let outcome = store.set_with(key, thread.to_string(), once).unwrap();
                     // A writer that gets a "no" can read the winner's value: it is durable and applied.
@@ -375,11 +381,13 @@ fn batches_of_many_threads_keep_the_sum() {
     let (sender, receiver) = mpsc::channel();
     std::thread::scope(|scope| {
         for thread in 0..WRITERS as u64 {
-            let (store, balances, sender) = (&store, &balances, sender.clone());
+            let store = &store;
+            let balances = &balances;
+            let sender = sender.clone();
             scope.spawn(move || {
                 for step in 0..60 {
-                    let (from, to) =
-                        ((thread + step) % ACCOUNTS, (thread * 3 + step * 5) % ACCOUNTS);
+                    let from = (thread + step) % ACCOUNTS;
+                    let to = (thread * 3 + step * 5) % ACCOUNTS;
                     let mut batch = WriteBatch::new();
                     // Submitted while the balances are held, so both see the same order.
                     let mut balances = balances.lock().unwrap();
@@ -426,7 +434,8 @@ fn closing_while_threads_write_loses_nothing_acknowledged() {
         let threads = std::thread::scope(|scope| {
             let threads: Vec<_> = (0..WRITERS)
                 .map(|thread| {
-                    let (store, acknowledged) = (store.clone(), &acknowledged);
+                    let store = store.clone();
+                    let acknowledged = &acknowledged;
                     scope.spawn(move || {
                         let key = format!("thread {thread}");
                         for counter in 1.. {
@@ -453,7 +462,8 @@ fn closing_while_threads_write_loses_nothing_acknowledged() {
         });
         let store = KvStore::open_with(directory.path(), options).unwrap();
         for (thread, last) in threads.into_iter().enumerate() {
-            let (key, last) = (format!("thread {thread}"), last.unwrap());
+            let key = format!("thread {thread}");
+            let last = last.unwrap();
             let found = store.get(&key).unwrap().map_or(0, |value| counter(&key, &value));
             assert_eq!(found, last, "{key}, round {round}, {durability:?}");
         }

@@ -91,7 +91,8 @@ fn money_that_threads_transfer_at_once_is_neither_lost_nor_made() {
         accounts.iter().for_each(|account| store.set(account, 100_u64.to_le_bytes()).unwrap());
         std::thread::scope(|scope| {
             for thread in 0..THREADS as usize {
-                let (from, to) = (accounts[thread % 3], accounts[(thread + 1) % 3]);
+                let from = accounts[thread % 3];
+                let to = accounts[(thread + 1) % 3];
                 let store = &store;
                 scope.spawn(move || (0..10).for_each(|_| transfer(store, from, to)));
             }
@@ -112,7 +113,8 @@ fn long_count(count: u64) -> Vec<u8> {
 fn count_on(store: &KvStore, in_batch: bool) {
     loop {
         let old = store.get("long").unwrap().unwrap();
-        let (new, expected) = (long_count(count(Some(&old[..8])) + 1), Expected::Value(&old));
+        let new = long_count(count(Some(&old[..8])) + 1);
+        let expected = Expected::Value(&old);
         let is_written = if in_batch {
             let mut batch = WriteBatch::new();
             match store.write(batch.require("long", expected).set("long", new)) {

@@ -239,7 +239,8 @@ fn share_one_sync(read: fn(&mut Transaction, &Keyspace) -> Result<u8, Error>) {
     let store = &bench.store;
     store.set("k", [0]).unwrap();
     bench.gate().set(true);
-    let (syncs, bytes) = (bench.gate().syncs(), bench.bytes());
+    let syncs = bench.gate().syncs();
+    let bytes = bench.bytes();
     let add_one = || {
         store.transaction(|tx| {
             let count = read(tx, store)?;
@@ -301,7 +302,8 @@ fn a_transaction_is_not_repeated_until_the_sync_of_a_value_that_has_expired() {
     let bench = Bench::new(Maintenance::Background);
     let store = &bench.store;
     bench.gate().set(true);
-    let (start, soon) = (bench.bytes(), UnixMillis(store.now().0 + 100));
+    let start = bench.bytes();
+    let soon = UnixMillis(store.now().0 + 100);
     let runs = AtomicU64::new(0);
     std::thread::scope(|scope| {
         scope.spawn(|| store.transaction(|tx| tx.set_expiring(store, "first", "2", soon)).unwrap());
@@ -360,7 +362,9 @@ fn a_submitted_batch_is_acknowledged_only_after_a_sync_that_covers_it() {
         for number in 0..50u64 {
             let mut batch = WriteBatch::new();
             batch.set("newest", number.to_string()).set(format!("k{number}"), "v");
-            let (sender, disk, store) = (sender.clone(), bench.disk.clone(), bench.store.clone());
+            let sender = sender.clone();
+            let disk = bench.disk.clone();
+            let store = bench.store.clone();
             bench.store.submit(&batch, move |outcome| {
                 let key = format!("k{number}");
                 let applied = store.contains(&key).unwrap();
@@ -460,7 +464,8 @@ fn the_order_of_the_log_is_the_order_of_effects() {
     let newest = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         for thread in 0..THREADS {
-            let (store, newest) = (&bench.store, &newest);
+            let store = &bench.store;
+            let newest = &newest;
             scope.spawn(move || {
                 for round in 0..ROUNDS {
                     let value = format!("{thread} {round}");

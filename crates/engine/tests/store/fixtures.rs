@@ -52,8 +52,8 @@ fn files(directory: &Path) -> Vec<String> {
 
 /// Opens a copy of a KVS1 store, again and again, and compares.
 fn check_kvs1(name: &str, expected: &[(&str, &str)]) {
-    let (copy, original) =
-        (copy_of(&format!("kvs1/{name}")), fixture(&format!("kvs1/{name}/logs")));
+    let copy = copy_of(&format!("kvs1/{name}"));
+    let original = fixture(&format!("kvs1/{name}/logs"));
     for opening in 1..=3 {
         let store = KvStore::open(copy.path()).unwrap();
         let mut found: Vec<_> = store

@@ -24,7 +24,8 @@ fn equal_keys_in_different_keyspaces_are_different_keys() {
     let disk = SimDisk::new();
     let store = open(&disk);
     store.set("a", "0").unwrap();
-    let (one, two) = (hashed(&store, "one"), hashed(&store, "two"));
+    let one = hashed(&store, "one");
+    let two = hashed(&store, "two");
     one.set("a", "1").unwrap();
     assert!(two.set_with("a", "2", SetOptions::new().only_if_absent()).unwrap().is_written());
     assert!(two.expire_in("a", Duration::from_secs(60)).unwrap());
@@ -52,7 +53,8 @@ fn a_thousand_keys_are_iterated_scanned_and_exported() {
     assert_eq!(keyspace.keys().count(), 1000);
     assert_eq!(keyspace.iter_prefix("key 99").count(), 11);
     assert_eq!(keyspace.export().unwrap().count(), 1000);
-    let (mut position, mut seen) = (Some(ScanPosition::START), 0);
+    let mut position = Some(ScanPosition::START);
+    let mut seen = 0;
     while let Some(at) = position {
         position = keyspace.scan(at, 7, |_| seen += 1).unwrap().next;
     }
@@ -63,7 +65,8 @@ fn a_thousand_keys_are_iterated_scanned_and_exported() {
 #[test]
 fn a_batch_depends_on_conditions_in_several_keyspaces() {
     let store = open(&SimDisk::new());
-    let (one, two) = (hashed(&store, "one"), hashed(&store, "two"));
+    let one = hashed(&store, "one");
+    let two = hashed(&store, "two");
     two.set("lock", "mine").unwrap();
     let mut batch = WriteBatch::new();
     batch.set("a", "1").in_keyspace(&two).require("lock", Expected::Value(b"mine"));
@@ -154,7 +157,8 @@ fn names_have_a_limit() {
 /// A reader that has seen a part of a batch sees all of it, also in other keyspaces.
 #[test]
 fn readers_see_a_batch_in_all_keyspaces_at_once() {
-    let (hashed, ordered) = (Keyspace::hashed(), Keyspace::ordered());
+    let hashed = Keyspace::hashed();
+    let ordered = Keyspace::ordered();
     for kinds in [[hashed, hashed], [hashed, ordered], [ordered, hashed], [ordered, ordered]] {
         check_moment(kinds);
     }
@@ -195,7 +199,8 @@ fn check_moment(kinds: [KeyspaceKind; 2]) {
 
 #[test]
 fn a_batch_for_a_keyspace_of_another_store_is_refused() {
-    let (one, other) = (KvStore::in_memory().unwrap(), KvStore::in_memory().unwrap());
+    let one = KvStore::in_memory().unwrap();
+    let other = KvStore::in_memory().unwrap();
     let [mine, theirs] =
         [&one, &other].map(|store| store.keyspace("events", Keyspace::hashed()).unwrap());
     let mut batch = WriteBatch::new();

@@ -197,7 +197,8 @@ fn check_key(store: &Keyspace, thread: usize, slot: u64, last: u64) {
     let newest =
         |up_to: u64| (1..=up_to).rev().find(|c| c % KEYS == slot && step(*c) != Step::Batch);
     let state = |counter: Option<u64>| counter.filter(|c| step(*c) == Step::Set);
-    let (now, next) = (state(newest(last)), state(newest(last + 1)));
+    let now = state(newest(last));
+    let next = state(newest(last + 1));
     assert!(
         found == now || found == next,
         "thread {thread} key {slot}: {found:?}, but {last} was acknowledged: {now:?} or {next:?}"

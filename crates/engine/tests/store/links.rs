@@ -7,7 +7,8 @@ use aryavarth::{KvStore, Options, StoreAccess};
 #[test]
 fn a_store_behind_a_link_is_refused() {
     let scratch = tempfile::tempdir().unwrap();
-    let (real, other) = (scratch.path().join("real"), scratch.path().join("other"));
+    let real = scratch.path().join("real");
+    let other = scratch.path().join("other");
     KvStore::open(&real).unwrap().close().unwrap();
     std::fs::create_dir(&other).unwrap();
     symlink(real.join("segments"), other.join("segments")).unwrap();
@@ -20,7 +21,8 @@ fn a_store_behind_a_link_is_refused() {
 #[test]
 fn no_backup_is_written_through_a_link() {
     let scratch = tempfile::tempdir().unwrap();
-    let (target, link) = (scratch.path().join("target"), scratch.path().join("link"));
+    let target = scratch.path().join("target");
+    let link = scratch.path().join("link");
     std::fs::create_dir(&target).unwrap();
     symlink(&target, &link).unwrap();
     let store = KvStore::open(scratch.path().join("store")).unwrap();
@@ -33,7 +35,8 @@ fn no_backup_is_written_through_a_link() {
 #[ignore = "needs root"]
 fn no_backup_by_root_is_given_to_another_user() {
     let scratch = tempfile::tempdir().unwrap();
-    let (source, foreign) = (scratch.path().join("store"), scratch.path().join("foreign"));
+    let source = scratch.path().join("store");
+    let foreign = scratch.path().join("foreign");
     std::fs::create_dir(&foreign).unwrap();
     chown(&foreign, Some(12_345), None).unwrap();
     let store = KvStore::open(&source).unwrap();

@@ -116,7 +116,8 @@ fn a_corrupt_record_affects_no_other_key() {
     assert_eq!(events.range(..).filter(|entry| entry.is_err()).count(), 1);
     assert_eq!(events.range(..).rev().filter(|entry| entry.is_ok()).count(), 149);
     let first = |from: usize, to: usize| {
-        let (from, to) = (key(from), key(to));
+        let from = key(from);
+        let to = key(to);
         events.in_order(|view| {
             let first = view.between((from.as_bytes(), to.as_bytes()), RangeEnd::Start)?.next();
             first.map(|record| view.content(&record?, |key, _| key.to_vec())).transpose()
@@ -147,7 +148,8 @@ fn long_batches_change_the_right_keys() {
         for round in 0..100 {
             let mut batch = WriteBatch::new();
             for change in 0..150 {
-                let (number, value) = ((round * 150 + change) * 7919 % 6007, round.to_string());
+                let number = (round * 150 + change) * 7919 % 6007;
+                let value = round.to_string();
                 batch.in_keyspace(&events);
                 if change % 7 == 0 {
                     batch.set(key(number), "replaced").remove(key(number));

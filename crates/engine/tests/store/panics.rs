@@ -21,7 +21,8 @@ fn open(disk: &PanickingDisk, durability: Durability) -> KvStore {
 
 /// Writes on a thread of its own; returns the outcome.
 fn write(store: &KvStore, name: &str, key: &'static str) -> Receiver<Result<()>> {
-    let (store, (sender, outcome)) = (store.clone(), mpsc::channel());
+    let store = store.clone();
+    let (sender, outcome) = mpsc::channel();
     let write = move || drop(sender.send(store.set(key, "2")));
     std::thread::Builder::new().name(name.to_owned()).spawn(write).unwrap();
     outcome
@@ -71,7 +72,8 @@ fn those_who_wait_for_the_commit_thread_learn_that_it_panicked() {
     disk.panic_in("aryavarth-commit");
     let (sender, outcomes) = mpsc::channel();
     for _ in 0..100 {
-        let (sender, mut batch) = (sender.clone(), WriteBatch::new());
+        let sender = sender.clone();
+        let mut batch = WriteBatch::new();
         batch.set("key", "value");
         store.submit(&batch, move |outcome| sender.send(outcome).unwrap());
     }

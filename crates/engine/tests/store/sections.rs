@@ -46,7 +46,8 @@ fn expected(store: &KvStore) -> Keys {
 
 fn scan_in_steps(store: &KvStore, bytes: u64, mut between: impl FnMut()) -> Result<Keys> {
     let scan = store.begin_shard_scan(ShardId(1)..=ShardId(1), Sequence(u64::MAX))?;
-    let (mut scan, mut keys) = (scan.within(vec![WANTED]), Keys::new());
+    let mut scan = scan.within(vec![WANTED]);
+    let mut keys = Keys::new();
     while store.scan_shard(&mut scan, bytes, is_wanted, |it| _ = keys.insert(it.key.to_vec()))?
         == ScanStatus::InProgress
     {
@@ -69,7 +70,8 @@ fn files(disk: &SimDisk, ending: &str) -> Vec<PathBuf> {
 fn assert_reads(store: &KvStore, expected: &Keys, bytes: impl Fn() -> u64, part: u64) {
     let before = bytes();
     assert_eq!(&scan(store).unwrap(), expected);
-    let (read, log) = (bytes() - before, store.stats().log_bytes);
+    let read = bytes() - before;
+    let log = store.stats().log_bytes;
     eprintln!("{read} of {log} bytes");
     assert!(read < log / part, "{read} of {log} bytes");
 }
@@ -103,14 +105,16 @@ fn after_compaction_the_records_of_a_section_share_their_pages() {
 fn a_snapshot_reads_only_the_keys_of_its_sections() {
     let disk = SimDisk::new();
     let store = filled(&disk);
-    let (keys, snapshot) = (expected(&store), store.snapshot().unwrap());
+    let keys = expected(&store);
+    let snapshot = store.snapshot().unwrap();
     (0..KEYS).step_by(201).for_each(|number| assert!(store.remove(key(number)).unwrap()));
     let read = || snapshot.iter_sections(&store, WANTED).map(|entry| entry.unwrap().key);
     let before = disk.bytes_read();
     assert_eq!(read().filter(|key| is_wanted(key)).collect::<Keys>(), keys);
     let between = disk.bytes_read();
     assert_eq!(snapshot.iter(&store).count(), KEYS as usize);
-    let (some, all) = (between - before, disk.bytes_read() - between);
+    let some = between - before;
+    let all = disk.bytes_read() - between;
     eprintln!("{some} of {all} bytes");
     assert!(some < all / 8, "{some} of {all} bytes");
     store.compact().unwrap();
@@ -121,7 +125,8 @@ fn a_snapshot_reads_only_the_keys_of_its_sections() {
 fn corrupt_missing_and_foreign_indexes_are_rebuilt() {
     let disk = SimDisk::new();
     let store = filled(&disk);
-    let (keys, indexes) = (expected(&store), files(&disk, "idx"));
+    let keys = expected(&store);
+    let indexes = files(&disk, "idx");
     disk.flip_bit(&indexes[0], 9, 0);
     disk.flip_bit(&indexes[1], 36, 5);
     (1000..30_000).step_by(500).for_each(|place| disk.flip_bit(&indexes[2], place, 3));
@@ -154,10 +159,12 @@ fn a_corrupt_record_is_reported_whether_it_was_indexed_or_not() {
 
 #[test]
 fn writes_compaction_and_crashes_hide_no_unchanged_key() {
-    let (mut disk, mut random) = (SimDisk::new(), Random::new(1));
+    let mut disk = SimDisk::new();
+    let mut random = Random::new(1);
     for round in 0..60 {
         let store = open(&disk, 16 << 10);
-        let (mut unchanged, mut steps) = (expected(&store), 0..40);
+        let mut unchanged = expected(&store);
+        let mut steps = 0..40;
         let disturb = || {
             let Some(_) = steps.next() else { return };
             for _ in 0..10 {

@@ -86,7 +86,8 @@ fn a_snapshot_has_whole_batches_of_all_keyspaces() {
     let store = KvStore::open_with(directory.path(), options).unwrap();
     let ordered = store.keyspace("ordered", Keyspace::ordered()).unwrap();
     let move_one = |from: u64, to: u64, moved: u64| {
-        let (a, b) = ((1000 - moved).to_string(), (1000 + moved).to_string());
+        let a = (1000 - moved).to_string();
+        let b = (1000 + moved).to_string();
         let mut batch = WriteBatch::new();
         batch.set(format!("{from:02}"), a).in_keyspace(&ordered).set(format!("{to:02}"), b);
         store.write(&batch).unwrap();
@@ -290,7 +291,8 @@ fn counts_and_ranks_are_those_of_the_beginning() {
 
 #[test]
 fn a_keyspace_of_another_store_is_refused() {
-    let (one, other) = (KvStore::in_memory().unwrap(), KvStore::in_memory().unwrap());
+    let one = KvStore::in_memory().unwrap();
+    let other = KvStore::in_memory().unwrap();
     let snapshot = one.snapshot().unwrap();
     assert!(matches!(snapshot.get(&other, "a"), Err(Error::OtherStore)));
     assert!(matches!(snapshot.len(&other), Err(Error::OtherStore)));

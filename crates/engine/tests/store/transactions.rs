@@ -53,15 +53,18 @@ fn run(store: &KvStore, keyspace: &Keyspace, key: u64, request: Request) -> Answ
 fn transactions_on_single_keys_are_linearizable() {
     with_stores(|store| {
         let ordered = store.keyspace("ordered", Keyspace::ordered()).unwrap();
-        let (begun, calls) = (Instant::now(), Mutex::new(Vec::new()));
+        let begun = Instant::now();
+        let calls = Mutex::new(Vec::new());
         let now = || begun.elapsed().as_nanos() as u64;
         std::thread::scope(|scope| {
             for client in 0..THREADS {
-                let (calls, ordered) = (&calls, &ordered);
+                let calls = &calls;
+                let ordered = &ordered;
                 scope.spawn(move || {
                     let mut random = fastrand::Rng::with_seed(client);
                     for round in 0..150 {
-                        let (key, value) = (random.u64(..4), client << 32 | round);
+                        let key = random.u64(..4);
+                        let value = client << 32 | round;
                         let request = match random.u64(..6) {
                             0 => Request::Read,
                             1 => Request::Set(value),
@@ -104,7 +107,8 @@ fn transactions_over_several_keyspaces_keep_the_sum() {
                     scope.spawn(move || {
                         let mut random = fastrand::Rng::with_seed(thread);
                         for _ in 0..100 {
-                            let (from, to) = (random.u64(..KEYS), random.u64(..KEYS));
+                            let from = random.u64(..KEYS);
+                            let to = random.u64(..KEYS);
                             let moved: Result<()> = store.transaction(|tx| {
                                 // The sum is right even in a run that will be repeated.
                                 assert_eq!(sum(tx)?, KEYS * 100);
@@ -142,7 +146,8 @@ fn there_is_no_write_skew() {
             let key = |side: u64| [round.to_be_bytes(), side.to_be_bytes()].concat();
             std::thread::scope(|scope| {
                 for side in 0..2 {
-                    let (ordered, key) = (&ordered, &key);
+                    let ordered = &ordered;
+                    let key = &key;
                     scope.spawn(move || {
                         let keyspace = if round % 2 == 0 { &**store } else { ordered };
                         let done: Result<()> = store.transaction(|tx| {
@@ -170,7 +175,8 @@ fn a_range_has_no_phantoms() {
         let runs = AtomicU64::new(0);
         std::thread::scope(|scope| {
             for thread in 0..THREADS {
-                let (ordered, runs) = (&ordered, &runs);
+                let ordered = &ordered;
+                let runs = &runs;
                 scope.spawn(move || {
                     for _ in 0..ADDED {
                         let added: Result<()> = store.transaction(|tx| {
@@ -233,7 +239,8 @@ fn a_failed_transaction_writes_nothing() {
             Failure::Store(error.to_string())
         }
     }
-    let (store, other) = (KvStore::in_memory().unwrap(), KvStore::in_memory().unwrap());
+    let store = KvStore::in_memory().unwrap();
+    let other = KvStore::in_memory().unwrap();
     let failed = store.transaction(|tx| {
         tx.set(&store, "a", "1")?;
         Err::<(), _>(Failure::TooPoor)
@@ -276,7 +283,8 @@ fn a_transaction_is_repeated_if_a_key_of_a_range_expires_before_its_end() {
     let by_prefix: Count = |tx, leases| Ok(tx.iter_prefix(leases, "lease")?.count());
     let backwards: Count = |tx, leases| Ok(tx.range(leases, ..)?.rev().count());
     let removed: Count = |tx, leases| Ok(tx.remove_range(leases, ..)? as usize);
-    let (hashed, ordered) = (Keyspace::hashed(), Keyspace::ordered());
+    let hashed = Keyspace::hashed();
+    let ordered = Keyspace::ordered();
     for (kind, count) in
         [(hashed, by_prefix), (ordered, by_prefix), (ordered, backwards), (ordered, removed)]
     {
@@ -376,7 +384,8 @@ fn a_transaction_is_repeated_if_the_snapshots_of_others_exceed_a_limit() {
     let store = KvStore::open_with("/store", options.durability(Durability::Os)).unwrap();
     let ordered = store.keyspace("ordered", Keyspace::ordered()).unwrap();
     let exceed_limit = || (0..4000_u32).try_for_each(|key| store.set(key.to_be_bytes(), ""));
-    let (old, mut runs) = (store.snapshot().unwrap(), 0);
+    let old = store.snapshot().unwrap();
+    let mut runs = 0;
     let done: Result<()> = store.transaction(|tx| {
         runs += 1;
         if runs == 1 {
@@ -413,7 +422,9 @@ fn a_range_is_read_from_both_ends() {
         let read = store.transaction(|tx| {
             ["a", "d", "e", "i"].iter().try_for_each(|key| tx.set(&keyspace, key, "+"))?;
             ["c", "g", "h"].iter().try_for_each(|key| tx.remove(&keyspace, key))?;
-            let (mut range, mut front, mut back) = (tx.range(&keyspace, ..)?, vec![], vec![]);
+            let mut range = tx.range(&keyspace, ..)?;
+            let mut front = vec![];
+            let mut back = vec![];
             for step in 0..7 {
                 match ends >> step & 1 {
                     0 => front.extend(range.next().transpose()?),

@@ -52,7 +52,8 @@ impl Denial {
 
     /// The reply of `ACL DRYRUN`: no code, and it names the key.
     pub fn verbose<A: Arguments + ?Sized>(self, user: &User, spec: &Spec, arguments: &A) -> String {
-        let (name, object) = (lossy(user.name()), lossy(self.object(spec, arguments)));
+        let name = lossy(user.name());
+        let object = lossy(self.object(spec, arguments));
         match self {
             Denial::Command => {
                 format!("User {name} has no permissions to run the '{object}' command")

@@ -176,7 +176,8 @@ mod tests {
     ) -> Outcome {
         let attempt =
             Attempt { address: address.into(), user: b"u", password: &password.to_le_bytes() };
-        let (now, mut delayed) = (Duration::from_millis(millis), DelayedError::default());
+        let now = Duration::from_millis(millis);
+        let mut delayed = DelayedError::default();
         match failed.wait(&attempt, now, &mut delayed, || password == RIGHT) {
             Some(_) if delayed.0.is_none() => Outcome::Paused,
             until => Outcome::Checked(until.map_or(0, |until| (until - now).as_millis())),

@@ -124,7 +124,8 @@ impl AclStore {
 
 /// The users in the text of a file, or all errors in it.
 pub fn parse(text: &[u8], commands: CommandList) -> Result<UserSet, Vec<LineError>> {
-    let (mut users, mut errors) = (UserSet::empty(), Vec::new());
+    let mut users = UserSet::empty();
+    let mut errors = Vec::new();
     for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
         match parse_line(line, &users, commands) {
             Ok(Some(user)) => users.insert(user),

@@ -26,7 +26,8 @@ impl CommandBits {
     }
 
     fn set(&mut self, id: CommandId, permission: Permission) {
-        let (word, bit) = (&mut self.0[id.index() / 64], 1 << (id.index() % 64));
+        let word = &mut self.0[id.index() / 64];
+        let bit = 1 << (id.index() % 64);
         match permission {
             Permission::Allow => *word |= bit,
             Permission::Deny => *word &= !bit,
@@ -252,7 +253,8 @@ impl Selector {
             self.note(spec.full_name.as_bytes(), Permission::Allow);
             return Ok(());
         };
-        let (container, argument) = (&name[..bar], &name[bar + 1..]);
+        let container = &name[..bar];
+        let argument = &name[bar + 1..];
         let spec = commands.find(container).ok_or(RuleError::Unknown)?;
         if container.contains(&b'|') {
             return Err(RuleError::FirstArgument);

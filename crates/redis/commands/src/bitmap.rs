@@ -178,7 +178,8 @@ fn bitcount(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     let span = match (args.get(2), args.get(3), args.get(5)) {
         (None, ..) => Span::ALL,
         (Some(start), Some(end), None) => {
-            let (start, end) = (parse_integer(start)?, Some(parse_integer(end)?));
+            let start = parse_integer(start)?;
+            let end = Some(parse_integer(end)?);
             Span { start, end, unit: unit(args.get(4))? }
         }
         _ => return Err(CommandError::Syntax),
@@ -208,9 +209,11 @@ fn bitpos(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 /// `BITOP operation destkey key [key …]`
 fn bitop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let operation = Operation::parse(&args[1], args.len() - 3).map_err(CommandError::because)?;
-    let (target, sources) = (&args[2], args.from(3));
+    let target = &args[2];
+    let sources = args.from(3);
     let DistinctKeys { keys, places } = DistinctKeys::of(sources.iter());
-    let (mut total, mut most) = (0usize, 0);
+    let mut total = 0usize;
+    let mut most = 0;
     for key in &keys {
         let length = cx.string(key).len()?;
         total = total.saturating_add(length);
@@ -257,7 +260,8 @@ fn bitfield(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
         return read_steps(cx, &args[1], &steps, reply);
     }
     let replies = cx.string(&args[1]).change(|string| {
-        let (mut replies, mut event) = (Vec::with_capacity(steps.len()), None);
+        let mut replies = Vec::with_capacity(steps.len());
+        let mut event = None;
         for step in steps {
             let mut bytes = string.read(step.bytes())?;
             let outcome = bitfield::apply(&mut bytes, &[step.on_its_bytes()]);

@@ -57,7 +57,8 @@ impl<'a, E> Pops<'a, E> {
             return Err(CommandError::Syntax);
         }
         let keys = args.iter().skip(1).take(key_count).collect();
-        let (end, options) = (parse_end(args, key_count + 1)?, args.from(key_count + 2));
+        let end = parse_end(args, key_count + 1)?;
+        let options = args.from(key_count + 2);
         let (count, parsed) = match options.get(1) {
             Some(count) if options.is(0, "COUNT") => {
                 (parse_positive(count, "ERR count should be greater than 0")?, 2)

@@ -10,7 +10,8 @@ pub const OUT_OF_RANGE: CommandError = CommandError::text("ERR DB index is out o
 pub fn parse(cx: &Context<'_, '_>, word: &[u8]) -> Result<Database, CommandError> {
     let number = parse_integer(word)?;
     if i32::try_from(number).is_err() {
-        let (least, most) = (i32::MIN, i32::MAX);
+        let least = i32::MIN;
+        let most = i32::MAX;
         let text = format!("ERR value is out of range, value must between {least} and {most}");
         return Err(CommandError::new(text));
     }

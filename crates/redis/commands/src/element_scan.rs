@@ -43,8 +43,8 @@ impl<'a> ElementScan<'a> {
         args: Args<'a>,
         scanned: Scanned,
     ) -> Result<Self, CommandError> {
-        let (cursor, options) =
-            (parse_cursor(&args[2])?, ScanOptions::parse(args.from(3), scanned));
+        let cursor = parse_cursor(&args[2])?;
+        let options = ScanOptions::parse(args.from(3), scanned);
         let matches = Matches::new(options.as_ref().ok().and_then(|it| it.pattern))?;
         if matches.is_slow() {
             cx.work().expect_much()?;
@@ -71,7 +71,8 @@ impl<'a> ElementScan<'a> {
             Extent::Whole => None,
             Extent::Pages => self.request().next_cursor(names),
         };
-        let (matches, found) = (self.matches.clone(), CountedItems::new(reply));
+        let matches = self.matches.clone();
+        let found = CountedItems::new(reply);
         Ok(Page { from: self.cursor, next, matches, is_without_values, found })
     }
 }
@@ -91,7 +92,8 @@ impl<'a> ScanOptions<'a> {
     fn parse(args: Args<'a>, scanned: Scanned) -> Result<ScanOptions<'a>, CommandError> {
         let mut options =
             ScanOptions { count: DEFAULT_COUNT, pattern: None, is_without_values: false };
-        let (mut number, mut refusal) = (0, None);
+        let mut number = 0;
+        let mut refusal = None;
         while number < args.len() {
             if args.is(number, "NOVALUES") || args.is(number, "NOSCORES") {
                 let (taker, text) = match args.is(number, "NOVALUES") {

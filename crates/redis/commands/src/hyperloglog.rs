@@ -102,7 +102,8 @@ fn whole(string: &mut StringBytes<'_, '_, '_>) -> Result<HyperLogLog, CommandErr
 
 /// `PFADD key [element [element …]]`
 fn pfadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (elements, sparse_length) = (args.from(2), cx.config().hot().sparse_length());
+    let elements = args.from(2);
+    let sparse_length = cx.config().hot().sparse_length();
     let is_changed = cx.string(&args[1]).change(|string| {
         let is_changed = match header(string)? {
             Some(header) if header.is_dense() && elements.len() <= FEW_ELEMENTS => {
@@ -144,7 +145,8 @@ fn add_to_whole(
     sparse_length: usize,
 ) -> Result<bool, CommandError> {
     let mut value = if string.exists() { whole(string)? } else { HyperLogLog::default() };
-    let (mut is_changed, was_dense) = (!string.exists(), value.is_dense());
+    let mut is_changed = !string.exists();
+    let was_dense = value.is_dense();
     value.limit_sparse_form(sparse_length);
     for element in elements.iter() {
         is_changed |= value.add(element)?;
@@ -178,7 +180,8 @@ fn pfcount(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 
 /// The registers of all `keys`, and whether one of them is dense.
 fn merged(cx: &mut Context<'_, '_>, keys: Args<'_>) -> Result<(Registers, bool), CommandError> {
-    let (mut registers, mut is_dense) = (Registers::default(), false);
+    let mut registers = Registers::default();
+    let mut is_dense = false;
     for key in DistinctKeys::of(keys.iter()).keys {
         if let Some((value, _)) = load(cx, key)? {
             value.merge_into(&mut registers)?;
@@ -237,7 +240,8 @@ fn pfdebug(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 /// `PFSELFTEST`: compares both forms of registers, and estimates with the truth.
 fn pfselftest(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cx.compute(reply, |reply| {
-        let (mut value, mut dense) = (HyperLogLog::default(), HyperLogLog::default());
+        let mut value = HyperLogLog::default();
+        let mut dense = HyperLogLog::default();
         dense.make_dense()?;
         let mut checkpoint = 1;
         for number in 1..=TESTED_ELEMENTS {

@@ -18,7 +18,8 @@ pub fn leading_flags<'a, const N: usize>(
     args: Args<'a>,
     flags: [&str; N],
 ) -> ([bool; N], Args<'a>) {
-    let (mut given, mut first) = ([false; N], 0);
+    let mut given = [false; N];
+    let mut first = 0;
     while let Some(flag) = flags.iter().position(|flag| args.is(first, flag)) {
         given[flag] = true;
         first += 1;

@@ -60,7 +60,8 @@ impl Matches {
     /// Removes the matches below `value`. Returns their number, without those within others.
     fn remove(&self, value: &mut Value) -> usize {
         let is_kept: Vec<bool> = children(value).map(|child| !self.contain(child)).collect();
-        let (mut is_kept, mut count) = (is_kept.into_iter(), 0);
+        let mut is_kept = is_kept.into_iter();
+        let mut count = 0;
         let mut keep = |child: &mut Value| {
             let is_kept = is_kept.next() == Some(true);
             count += if is_kept { self.remove(child) } else { 1 };

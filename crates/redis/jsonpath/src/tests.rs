@@ -96,7 +96,8 @@ fn no_write_nests_deeper_than_the_parser_reads() {
     assert!(parse(nested(MAX_NESTING + 1).as_bytes()).is_err());
     for (text, how) in [("$.a", Write::Set), ("$.new", Write::Set), ("$.a", Write::Merge)] {
         let write = |count| {
-            let (mut root, new) = (value(r#"{"a":1}"#), value(&nested(count)));
+            let mut root = value(r#"{"a":1}"#);
+            let new = value(&nested(count));
             edit::write(&mut root, &path(text), (how, &new), &mut Budget::default())?;
             parse(to_text(&root).as_bytes()).map(drop)
         };

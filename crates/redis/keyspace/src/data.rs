@@ -82,7 +82,8 @@ pub struct Parts {
 impl Data {
     pub fn new(parts: Parts, host: impl Host + 'static) -> Data {
         let Parts { config, store, databases, write_queues, cluster, memory, changes } = parts;
-        let (settings, eviction) = (config.current(), Eviction::default());
+        let settings = config.current();
+        let eviction = Eviction::default();
         eviction.follow(settings.maxmemory, settings.maxmemory_policy, &store);
         let size = DataSize::new(&databases);
         Data {
@@ -265,7 +266,8 @@ impl Data {
     /// Unlocks a queue to which a thread other than a worker has written. If commands wait for the
     /// written keys, a worker serves them.
     pub(crate) fn unlock_written(&self, mut state: MutexGuard<'_, State>) {
-        let (queue_id, has_written) = (state.queue_id(), state.waiters().has_written());
+        let queue_id = state.queue_id();
+        let has_written = state.waiters().has_written();
         drop(state);
         if has_written {
             self.host.serve_waiters(queue_id);
@@ -285,7 +287,8 @@ impl Data {
     pub fn await_commit(&self, batch: BatchId) -> Result<(), BatchError> {
         let outcomes = self.write_queues.of(batch.queue_id).outcomes();
         let shard = self.cluster.as_ref().map(|cluster| cluster.shards.of(batch.queue_id.shard()));
-        let (mut last_lease, mut is_lost) = (clock::monotonic(), false);
+        let mut last_lease = clock::monotonic();
+        let mut is_lost = false;
         let queue = self.write_queues.of(batch.queue_id);
         drop(queue.lock_when(|_| {
             COMMIT_POLLS.with(|polls| polls.fetch_add(1, Ordering::Relaxed));

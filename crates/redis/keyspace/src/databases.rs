@@ -131,8 +131,8 @@ impl Databases {
     /// # Errors
     /// If the store cannot create a keyspace.
     pub fn open_staged(&self, store: &KvStore, database: Database) -> aryavarth::Result<()> {
-        let (number, name) =
-            (database.staged().keyspace_number(), database.staged().keyspace_name());
+        let number = database.staged().keyspace_number();
+        let name = database.staged().keyspace_name();
         let keyspace = store.numbered_keyspace(number, &name, Keyspace::hashed())?;
         self.staged[usize::from(database.unstaged().0)].get_or_init(|| keyspace);
         Ok(())

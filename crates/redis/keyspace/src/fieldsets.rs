@@ -22,7 +22,8 @@ impl Fieldset {
         let names = request.from(FIRST_FIELD);
         let mut order: Vec<usize> = (0..names.len()).collect();
         order.sort_unstable_by(|one, other| {
-            let (one, other) = (&names[*one], &names[*other]);
+            let one = &names[*one];
+            let other = &names[*other];
             one.len().cmp(&other.len()).then_with(|| one.cmp(other))
         });
         let repeats = order.windows(2).any(|pair| names[pair[0]] == names[pair[1]]);

@@ -178,7 +178,8 @@ impl Charge<'_> {
 
     #[cold]
     fn take_more(&mut self, bytes: usize) -> bool {
-        let (Budget { used, limit }, more) = (self.budget, bytes.max(FREE));
+        let Budget { used, limit } = self.budget;
+        let more = bytes.max(FREE);
         let total = used.fetch_add(more, Ordering::Relaxed).saturating_add(more);
         self.memory.note_demand(total);
         if total > limit {

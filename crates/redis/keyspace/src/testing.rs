@@ -69,7 +69,8 @@ pub fn data_with_log<L: Log + 'static>(create: impl FnOnce(KvStore) -> L) -> (Da
 }
 
 pub fn parts_with_log<L: Log + 'static>(create: impl FnOnce(KvStore) -> L) -> (Parts, Arc<L>) {
-    let (config, options) = (Config::default(), Options::default().disk(Arc::new(SimDisk::new())));
+    let config = Config::default();
+    let options = Options::default().disk(Arc::new(SimDisk::new()));
     let store = KvStore::open_with("/store", options).expect("an empty disk opens");
     let log = Arc::new(create(store.clone()));
     let parts = Parts {

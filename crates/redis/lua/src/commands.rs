@@ -108,7 +108,8 @@ unsafe fn run_command(state: *mut lua_State) -> bool {
         let shared = shared(state, SHARED);
         let protocol = shared.protocol.get();
         let outcome = call_host(state, shared, |host, words| {
-            let (most, mut buffer) = (shared.memory.room(), shared.reply.borrow_mut());
+            let most = shared.memory.room();
+            let mut buffer = shared.reply.borrow_mut();
             buffer.clear();
             let mut reply = Reply::limited(&mut buffer, protocol, most);
             host.call(words, &mut reply);
@@ -166,7 +167,8 @@ unsafe fn read_arguments(
     words.clear();
     // SAFETY: as above. None of these functions converts a value, so none allocates memory of Lua.
     unsafe {
-        let (count, mut bytes) = (ffi::lua_gettop(state), 0);
+        let count = ffi::lua_gettop(state);
+        let mut bytes = 0;
         if count == 0 {
             return Err(NO_ARGUMENTS);
         }

@@ -166,7 +166,8 @@ impl<'w, 'r> ReplyWriter<'w, 'r> {
         reply: &'w mut Reply<'r>,
         shared: &'w Shared,
     ) -> ReplyWriter<'w, 'r> {
-        let (protocol, start) = (shared.protocol.get(), reply.buffer().len());
+        let protocol = shared.protocol.get();
+        let start = reply.buffer().len();
         ReplyWriter { state, reply, shared, protocol, start }
     }
 
@@ -264,7 +265,8 @@ impl<'w, 'r> ReplyWriter<'w, 'r> {
                     ffi::lua_settop(self.state, verbatim - 1);
                     return false;
                 }
-                let (format, text) = (text_at(self.state, -2), text_at(self.state, -1));
+                let format = text_at(self.state, -2);
+                let text = text_at(self.state, -1);
                 write_verbatim(self.reply, &String::from_utf8_lossy(format), text);
             } else {
                 return false;
@@ -285,7 +287,8 @@ impl<'w, 'r> ReplyWriter<'w, 'r> {
     ) -> Result<(), Exceeded> {
         // SAFETY: as in `write`.
         unsafe {
-            let (key, mut count) = (ffi::lua_gettop(self.state) + 1, 0);
+            let key = ffi::lua_gettop(self.state) + 1;
+            let mut count = 0;
             ffi::lua_pushnil(self.state);
             while ffi::lua_next(self.state, table) != 0 {
                 ffi::lua_settop(self.state, key);
@@ -325,7 +328,8 @@ impl<'w, 'r> ReplyWriter<'w, 'r> {
     unsafe fn write_elements(&mut self, table: c_int, depth: usize) -> Result<(), Exceeded> {
         // SAFETY: as in `write`.
         unsafe {
-            let (top, mut count) = (ffi::lua_gettop(self.state), 0);
+            let top = ffi::lua_gettop(self.state);
+            let mut count = 0;
             while ffi::lua_rawgeti(self.state, table, count + 1) != ffi::LUA_TNIL {
                 ffi::lua_settop(self.state, top);
                 self.visit()?;

@@ -344,7 +344,8 @@ impl Interpreter {
             self.libraries.clear();
             self.lua.expire_registry_values();
         }
-        let (mut functions, mut infos) = (HashMap::new(), Vec::new());
+        let mut functions = HashMap::new();
+        let mut infos = Vec::new();
         for (info, callback) in registered {
             let key =
                 self.lua.create_registry_value(callback).map_err(|error| error.to_string())?;

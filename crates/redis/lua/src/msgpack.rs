@@ -67,7 +67,8 @@ fn written<T, E: std::fmt::Debug>(outcome: Result<T, E>) {
 }
 
 fn write_table(stack: Stack<'_>, out: &mut Vec<u8>, table: TableSlot<'_>, depth: usize) {
-    let (mut count, mut largest) = (0_usize, Some(0.0_f64));
+    let mut count = 0_usize;
+    let mut largest = Some(0.0_f64);
     table.for_each(|key, _| {
         stack.count(out.len(), 0);
         count += 1;
@@ -91,7 +92,8 @@ fn write_table(stack: Stack<'_>, out: &mut Vec<u8>, table: TableSlot<'_>, depth:
 
 /// Writes a number in the shortest form that keeps its value.
 fn write_number(out: &mut Vec<u8>, number: f64) {
-    let (integer, short) = (number as i64, number as f32);
+    let integer = number as i64;
+    let short = number as f32;
     if integer as f64 == number && integer != i64::MAX {
         written(encode::write_sint(out, integer));
     } else if f64::from(short) == number {
@@ -119,7 +121,8 @@ unsafe extern "C-unwind" fn unpack_one(state: *mut lua_State) -> c_int {
 unsafe extern "C-unwind" fn unpack_limit(state: *mut lua_State) -> c_int {
     // SAFETY: as in `pack`.
     let (stack, _) = unsafe { Stack::enter(state) };
-    let (data, limit) = (stack.text_argument(), stack.number_argument(2, None));
+    let data = stack.text_argument();
+    let limit = stack.number_argument(2, None);
     unpack(stack, data, limit, stack.number_argument(3, Some(0.0)))
 }
 
@@ -135,7 +138,8 @@ fn unpack(stack: Stack<'_>, data: &[u8], limit: f64, offset: f64) -> c_int {
         stack.fail(format_args!("Start offset {offset} greater than input length {length}."));
     };
     let decodes_all = limit == 0.0 && offset == 0.0;
-    let (mut reader, mut count) = (Reader { stack, rest }, 0);
+    let mut reader = Reader { stack, rest };
+    let mut count = 0;
     while !reader.rest.is_empty() && (decodes_all || count < limit as c_int) {
         stack.reserve();
         reader.value(0);

@@ -103,14 +103,16 @@ unsafe extern "C-unwind" fn raise_or_return(state: *mut ffi::lua_State) -> c_int
         ffi::lua_pushvalue(state, ffi::lua_upvalueindex(1));
         ffi::lua_insert(state, 1);
         ffi::lua_pushnumber(state, count.into());
-        let (memory, call) = (&memory::shared(state).memory, || ffi::lua_pcall(state, 2, 3, 0));
+        let memory = &memory::shared(state).memory;
+        let call = || ffi::lua_pcall(state, 2, 3, 0);
         if memory.is_exceeded() {
             return raise(state, NO_MEMORY);
         }
         if memory.refusing(Refusable::AllButStringTable, call) != ffi::LUA_OK {
             ffi::lua_error(state);
         }
-        let (kind, count) = (ffi::lua_tonumber(state, 1), ffi::lua_tonumber(state, 3));
+        let kind = ffi::lua_tonumber(state, 1);
+        let count = ffi::lua_tonumber(state, 3);
         ffi::lua_settop(state, 2);
         match kind as i32 {
             ONE => 1,

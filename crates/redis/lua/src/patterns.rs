@@ -220,7 +220,8 @@ impl<'t> Matcher<'t> {
 
     /// `%bxy`: from an `x` to its `y`.
     fn balanced(&self, start: usize, place: usize) -> Match {
-        let (opening, closing) = (self.at(place), self.at(place + 1));
+        let opening = self.at(place);
+        let closing = self.at(place + 1);
         if opening == 0 || closing == 0 {
             return Err(c"unbalanced pattern");
         }

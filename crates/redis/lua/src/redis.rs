@@ -421,7 +421,9 @@ fn text_of(lua: &Lua, value: Value) -> Result<Option<String>, Refusal> {
 }
 
 fn named_arguments(lua: &Lua, named: &Table) -> Result<(FunctionInfo, Function), Refusal> {
-    let (mut name, mut description, mut callback) = (None, None, None);
+    let mut name = None;
+    let mut description = None;
+    let mut callback = None;
     let mut flags = Flags::default();
     for pair in named.pairs::<Value, Value>() {
         let (key, value) = pair?;

@@ -109,7 +109,8 @@ impl Runner {
         (function, input): (c_int, Input<'_>),
         reply: Option<&mut Reply<'_>>,
     ) -> Result<(), RunFailure> {
-        let (error, outcome) = (self.error.id(), Outcome::Returned);
+        let error = self.error.id();
+        let outcome = Outcome::Returned;
         let mut run = Run { function, input, shared, reply, error, outcome };
         let pointer: *mut c_void = ptr::from_mut(&mut run).cast();
         // SAFETY: as above. While no function runs, the stack has free slots, and nothing before

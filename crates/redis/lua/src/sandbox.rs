@@ -186,7 +186,8 @@ fn clear(table: &Table) -> mlua::Result<()> {
 
 /// An empty table through which `table` can be read and not written, and its metatable.
 fn front(lua: &Lua, table: &Table, read_only: &Function) -> mlua::Result<(Table, Table)> {
-    let (front, meta) = (lua.create_table()?, lua.create_table()?);
+    let front = lua.create_table()?;
+    let meta = lua.create_table()?;
     meta.raw_set("__index", table)?;
     meta.raw_set("__newindex", read_only)?;
     meta.raw_set("__metatable", false)?;

@@ -187,7 +187,8 @@ impl<'s> Stack<'s> {
 
 impl<'v> Slot<'v> {
     pub fn scalar(self) -> Option<Scalar<'v>> {
-        let (state, index) = (self.stack.state, self.index);
+        let state = self.stack.state;
+        let index = self.index;
         // SAFETY: the value is on the stack, and is not converted.
         unsafe {
             Some(match ffi::lua_type(state, index) {

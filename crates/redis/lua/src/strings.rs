@@ -59,7 +59,8 @@ pub(crate) unsafe extern "C-unwind" fn match_once(state: *mut lua_State) -> c_in
 unsafe fn search(state: *mut lua_State, returns_place: bool) -> c_int {
     // SAFETY: as in `find`.
     unsafe {
-        let (text, pattern) = (text_at(state, 1), text_at(state, 2));
+        let text = text_at(state, 1);
+        let pattern = text_at(state, 2);
         let start = ffi::luaL_optinteger(state, 3, 1);
         // A negative position counts from the end.
         let start = if start < 0 { start.saturating_add(text.len() as i64 + 1) } else { start };
@@ -136,7 +137,8 @@ pub(crate) unsafe extern "C-unwind" fn replace(state: *mut lua_State) -> c_int {
     // SAFETY: as in `find`. The buffer of Lua is initialised before it is used, and has no
     // destructor.
     unsafe {
-        let (text, pattern) = (text_at(state, 1), text_at(state, 2));
+        let text = text_at(state, 1);
+        let pattern = text_at(state, 2);
         let kind = ffi::lua_type(state, 3);
         let most = ffi::luaL_optinteger(state, 4, text.len() as i64 + 1);
         let kinds = [ffi::LUA_TNUMBER, ffi::LUA_TSTRING, ffi::LUA_TFUNCTION, ffi::LUA_TTABLE];
@@ -152,7 +154,8 @@ pub(crate) unsafe extern "C-unwind" fn replace(state: *mut lua_State) -> c_int {
         ffi::luaL_buffinit(state, buffer);
         let (pattern, is_anchored) = unanchored(pattern);
         let mut matcher = Matcher::new(text, pattern, shared(state, SHARED));
-        let (mut position, mut count) = (0, 0);
+        let mut position = 0;
+        let mut count = 0;
         while count < most {
             let found = match matcher.match_at(position) {
                 Ok(found) => found,

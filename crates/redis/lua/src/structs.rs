@@ -129,7 +129,8 @@ fn pack(lua: &Lua, arguments: &Arguments, limits: &Shared) -> native::NativeResu
     let text = arguments.string(lua, 1, "pack")?;
     let text = text.as_bytes();
     let mut format = Format::new(&text, "pack");
-    let (mut out, mut index) = (Vec::new(), 1);
+    let mut out = Vec::new();
+    let mut index = 1;
     while let Some(Item { kind, size, padding }) = format.next(out.len())? {
         limits.extend(out.len(), padding + size)?;
         out.resize(out.len() + padding, 0);
@@ -187,7 +188,8 @@ fn unpack(lua: &Lua, arguments: &Arguments, limits: &Shared) -> native::NativeRe
     }
     let mut position = start as usize - 1;
     let mut format = Format::new(&text, "unpack");
-    let (values, mut count) = (lua.create_table()?, 0);
+    let values = lua.create_table()?;
+    let mut count = 0;
     while let Some(Item { kind, mut size, padding }) = format.next(position)? {
         position = position.saturating_add(padding);
         limits.collect_if_due(lua)?;

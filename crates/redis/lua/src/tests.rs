@@ -111,7 +111,8 @@ fn interpreter() -> Interpreter {
 }
 
 fn run(interpreter: &mut Interpreter, body: &str, protocol: Protocol) -> String {
-    let (script, mut out) = (Script::new(body.as_bytes()).unwrap(), Vec::new());
+    let script = Script::new(body.as_bytes()).unwrap();
+    let mut out = Vec::new();
     let mut reply = Reply::new(&mut out, protocol);
     let words = OwnedRequest::of([&b"k"[..], b"x", b"y"]);
     let words = words.args().split_at(1);
@@ -242,8 +243,10 @@ fn a_reply_has_as_many_elements_as_announced() {
 
 #[test]
 fn a_status_need_not_be_utf8() {
-    let (script, mut out) = (Script::new(b"return {ok='\\255\\n'}").unwrap(), Vec::new());
-    let (none, mut reply) = (OwnedRequest::default(), Reply::new(&mut out, Protocol::Two));
+    let script = Script::new(b"return {ok='\\255\\n'}").unwrap();
+    let mut out = Vec::new();
+    let none = OwnedRequest::default();
+    let mut reply = Reply::new(&mut out, Protocol::Two);
     let words = none.args().split_at(0);
     interpreter().eval(&script, words, &mut Echo::new(100), &mut reply).unwrap();
     assert_eq!(out, b"+\xff \r\n");
@@ -253,8 +256,10 @@ fn a_status_need_not_be_utf8() {
 fn errors_of_commands_are_marked() {
     let mut interpreter = interpreter();
     let mut is_counted = |body: &str| {
-        let (script, mut out) = (Script::new(body.as_bytes()).unwrap(), Vec::new());
-        let (none, mut reply) = (OwnedRequest::default(), Reply::new(&mut out, Protocol::Two));
+        let script = Script::new(body.as_bytes()).unwrap();
+        let mut out = Vec::new();
+        let none = OwnedRequest::default();
+        let mut reply = Reply::new(&mut out, Protocol::Two);
         let words = none.args().split_at(0);
         match interpreter.eval(&script, words, &mut Echo::new(100), &mut reply) {
             Err(RunError::Raised { is_counted, .. }) => is_counted,
@@ -694,13 +699,16 @@ fn structs_and_bits() {
 
 #[test]
 fn functions_do_not_see_the_arguments_of_scripts() {
-    let (mut interpreter, mut host) = (interpreter(), Echo::new(100));
+    let mut interpreter = interpreter();
+    let mut host = Echo::new(100);
     let code = "#!lua name=mylib\nredis.register_function('f', function() return KEYS end)";
     let library = Library::new(code.as_bytes()).unwrap();
     interpreter.load(&library, &mut host).unwrap();
     assert_eq!(run(&mut interpreter, "return KEYS[1]", Protocol::Two), "$1 k");
-    let (none, mut out) = (OwnedRequest::default(), Vec::new());
-    let (words, mut reply) = (none.args().split_at(0), Reply::new(&mut out, Protocol::Two));
+    let none = OwnedRequest::default();
+    let mut out = Vec::new();
+    let words = none.args().split_at(0);
+    let mut reply = Reply::new(&mut out, Protocol::Two);
     let error = interpreter.call((&library, "f"), words, &mut host, &mut reply).unwrap_err();
     let text = "ERR user_function:2: Script attempted to access nonexistent global variable \
                 'KEYS' script: f, on @user_function:2.";
@@ -709,7 +717,8 @@ fn functions_do_not_see_the_arguments_of_scripts() {
 
 #[test]
 fn libraries_register_functions() {
-    let (mut interpreter, mut host) = (interpreter(), Echo::new(100));
+    let mut interpreter = interpreter();
+    let mut host = Echo::new(100);
     let code = "#!lua name=mylib\n\
                 redis.register_function('f', function(keys, args) return {keys, args} end)\n\
                 redis.register_function{function_name='g', callback=function() return x end, flags={'no-writes'}}";
@@ -764,11 +773,13 @@ fn the_first_line_may_end_in_white_space() {
 
 #[test]
 fn all_interpreters_continue_the_same_random_numbers() {
-    let (host, mut numbers) = (&mut Echo::new(100), Vec::new());
+    let host = &mut Echo::new(100);
+    let mut numbers = Vec::new();
     for _ in 0..3 {
-        let (script, mut out) =
-            (Script::new(b"return tostring(math.random())").unwrap(), Vec::new());
-        let (none, mut reply) = (OwnedRequest::default(), Reply::new(&mut out, Protocol::Two));
+        let script = Script::new(b"return tostring(math.random())").unwrap();
+        let mut out = Vec::new();
+        let none = OwnedRequest::default();
+        let mut reply = Reply::new(&mut out, Protocol::Two);
         interpreter().eval(&script, none.args().split_at(0), host, &mut reply).unwrap();
         numbers.push(String::from_utf8(out).unwrap());
     }

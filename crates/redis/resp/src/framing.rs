@@ -20,7 +20,8 @@ pub fn is_one_reply(bytes: &[u8]) -> bool {
 /// As [`is_one_reply`], for bytes that begin with the header of an aggregate.
 fn has_stated_elements(mut bytes: &[u8]) -> bool {
     // Replies, and missing elements of the current one.
-    let (mut replies, mut missing) = (0_usize, 0_usize);
+    let mut replies = 0_usize;
+    let mut missing = 0_usize;
     while let Some(kind) = bytes.first() {
         if missing == 0 {
             replies += usize::from(*kind != b'>');

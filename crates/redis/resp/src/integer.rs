@@ -68,7 +68,8 @@ mod tests {
     proptest! {
         #[test]
         fn integers_are_written_in_decimal(signed: i64, unsigned: u64, shift in 0u32..64) {
-            let (signed, unsigned) = (signed >> shift, unsigned >> shift);
+            let signed = signed >> shift;
+            let unsigned = unsigned >> shift;
             let mut out = Vec::new();
             write_i64(&mut out, signed);
             prop_assert_eq!(out, signed.to_string().into_bytes());

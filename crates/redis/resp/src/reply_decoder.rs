@@ -181,7 +181,8 @@ impl ReplyDecoder {
 
     /// The value that the complete line in `self.line` is. `None` if it announces a string or elements.
     fn read_line(&mut self) -> Result<Option<Value>, ReplyError> {
-        let (kind, text) = (self.line[0], &self.line[1..self.line.len() - 2]);
+        let kind = self.line[0];
+        let text = &self.line[1..self.line.len() - 2];
         let value = match kind {
             b'+' => Value::Simple(lossy(text)),
             b'-' => Value::Error(ErrorReply::new(lossy(text))),

@@ -260,7 +260,8 @@ impl Decoder {
         }
         self.reset();
         let line = bytes[..end].strip_suffix(b"\r").unwrap_or(&bytes[..end]);
-        let (ranges, text) = (&mut self.ranges, &mut self.line);
+        let ranges = &mut self.ranges;
+        let text = &mut self.line;
         inline::split(line, |word| {
             ranges.push((text.len() as u32, word.len() as u32));
             text.extend_from_slice(word);

@@ -13,7 +13,9 @@ type Words = Vec<Vec<u8>>;
 
 /// The requests in `bytes`, shown all at once, and how it ended.
 fn whole(bytes: &[u8], limits: &Limits) -> (Vec<Words>, Result<usize, ProtocolError>) {
-    let (mut decoder, mut found, mut used) = (Decoder::default(), Vec::new(), 0);
+    let mut decoder = Decoder::default();
+    let mut found = Vec::new();
+    let mut used = 0;
     loop {
         match decoder.decode(&bytes[used..], limits) {
             Ok(Decoded::Request(length)) => {
@@ -34,8 +36,11 @@ fn in_pieces(
     most: usize,
     limits: &Limits,
 ) -> (Vec<Words>, Result<usize, ProtocolError>) {
-    let (mut decoder, mut ahead) = (Decoder::default(), Ahead::default());
-    let (mut found, mut used, mut shown) = (Vec::new(), 0, 0);
+    let mut decoder = Decoder::default();
+    let mut ahead = Ahead::default();
+    let mut found = Vec::new();
+    let mut used = 0;
+    let mut shown = 0;
     let mut pieces = pieces.iter().copied().cycle();
     while shown < bytes.len() {
         shown = (shown + pieces.next().unwrap_or(1).max(1)).min(bytes.len());
@@ -204,7 +209,8 @@ proptest! {
 // --- replies, as a client reads them ---
 
 fn replies<'p>(pieces: impl IntoIterator<Item = &'p [u8]>) -> Result<Vec<Value>, ReplyError> {
-    let (mut decoder, mut found) = (ReplyDecoder::default(), Vec::new());
+    let mut decoder = ReplyDecoder::default();
+    let mut found = Vec::new();
     for mut piece in pieces {
         while let Some(value) = decoder.decode(&mut piece)? {
             found.push(value);

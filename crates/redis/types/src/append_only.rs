@@ -25,7 +25,8 @@ const ARGUMENT_OVERHEAD: u64 = 32;
 /// The names of the files in a manifest, in the order in which they are loaded. `None` if the manifest is
 /// malformed, or names a file outside its directory.
 pub fn files_of_manifest(text: &str) -> Option<Vec<String>> {
-    let (mut base, mut later) = (Vec::new(), Vec::new());
+    let mut base = Vec::new();
+    let mut later = Vec::new();
     for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let mut words = Vec::new();
         split_inline(line.as_bytes(), |word| {
@@ -35,7 +36,8 @@ pub fn files_of_manifest(text: &str) -> Option<Vec<String>> {
         let value = |name: &str| {
             words.chunks_exact(2).find(|pair| pair[0] == name).map(|pair| pair[1].as_str())
         };
-        let (name, number) = (value("file")?, value("seq")?.parse::<u64>().ok()?);
+        let name = value("file")?;
+        let number = value("seq")?.parse::<u64>().ok()?;
         if name.contains('/') || name.is_empty() {
             return None;
         }
@@ -102,7 +104,9 @@ impl<R: BufRead> Commands<R> {
     /// # Errors
     /// [`CommandsError`]. Nothing can be read after it.
     pub fn read(&mut self, out: &mut Vec<u8>) -> Result<u64, CommandsError> {
-        let (mut commands, start, mut room) = (0, out.len(), self.memory);
+        let mut commands = 0;
+        let start = out.len();
+        let mut room = self.memory;
         loop {
             let begin = self.offset;
             let read = match self.command(out, &mut room) {
@@ -220,7 +224,9 @@ mod tests {
 
     /// The bytes of all commands, their number, and the error at the end.
     fn read(file: &str) -> (String, u64, Option<String>) {
-        let (mut commands, mut out, mut count) = (Commands::new(file.as_bytes(), 0), Vec::new(), 0);
+        let mut commands = Commands::new(file.as_bytes(), 0);
+        let mut out = Vec::new();
+        let mut count = 0;
         loop {
             match commands.read(&mut out) {
                 Ok(0) => return (String::from_utf8(out).unwrap(), count, None),

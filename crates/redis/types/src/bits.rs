@@ -177,7 +177,8 @@ impl Operation {
     /// The operands that matter: up to two of those that are the same. So a short request with a
     /// million times the same long string takes no longer than one with a few.
     pub fn without_repetitions(self, operands: &[usize]) -> Vec<usize> {
-        let (mut counts, mut seen) = (HashMap::new(), HashMap::new());
+        let mut counts = HashMap::new();
+        let mut seen = HashMap::new();
         operands.iter().for_each(|operand| *counts.entry(*operand).or_insert(0) += 1);
         let matters = |operand: &usize| {
             // Two of the same cancel each other out, but determine the length of the result.
@@ -202,7 +203,8 @@ pub fn combine(operation: Operation, sources: &[&[u8]]) -> Vec<u8> {
     let mut result = vec![0; length];
     let Some((first, others)) = sources.split_first() else { return result };
     for (number, block) in result.chunks_mut(BLOCK).enumerate() {
-        let (start, end) = (number * BLOCK, number * BLOCK + block.len());
+        let start = number * BLOCK;
+        let end = number * BLOCK + block.len();
         let part = |source: &[u8]| source.len().min(start)..source.len().min(end);
         let parts = others.iter().map(|source| &source[part(source)]);
         combine_block(operation, block, &first[part(first)], parts);

@@ -94,7 +94,8 @@ pub fn position_of(chunk: ElementRef<'_>) -> Option<usize> {
 /// The first byte of a chunk or a fragment whose predecessor ends at `end`. `None` if it is
 /// malformed, or overlaps the predecessor.
 pub fn first(chunk: ElementRef<'_>, end: usize) -> Option<usize> {
-    let (first, length) = (position_of(chunk)?, chunk.value.len());
+    let first = position_of(chunk)?;
+    let length = chunk.value.len();
     if fragments::POSITIONS.contains(&first) {
         return fragments::LENGTHS.contains(&length).then_some(end);
     }

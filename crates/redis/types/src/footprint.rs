@@ -106,8 +106,8 @@ pub fn record(key: &[u8], tag: ValueTag, value: Measured<'_>) -> u64 {
 
 /// The size of the element of a large collection with this key.
 pub fn element(key: &[u8], value: Measured<'_>) -> u64 {
-    let (is_in, suffix) =
-        (|part| ElementRef { key, value: &[] }.is_in(part), elements::suffix(key));
+    let is_in = |part| ElementRef { key, value: &[] }.is_in(part);
+    let suffix = elements::suffix(key);
     let name = elements::name(suffix);
     if is_in(Part::Names) {
         match value.length {

@@ -63,7 +63,10 @@ pub fn check(pattern: &[u8]) -> Result<(), TooComplex> {
         return Ok(());
     }
     // `length` and `gap` count from the first element that is no `?`, and from the last one.
-    let (mut total, mut length, mut gap, mut has_sets) = (0, 0, 0, false);
+    let mut total = 0;
+    let mut length = 0;
+    let mut gap = 0;
+    let mut has_sets = false;
     let mut count = 0;
     let mut is_searched = false;
     for element in elements(pattern) {
@@ -262,7 +265,8 @@ fn elements(mut pattern: &[u8]) -> impl Iterator<Item = Element> {
 /// Splits a pattern into its segments. `None` if it has too many elements.
 fn read(pattern: &[u8]) -> Option<Shape> {
     let mut earlier = Vec::new();
-    let (mut segment, mut count) = (Segment::Bytes(Vec::new()), 0);
+    let mut segment = Segment::Bytes(Vec::new());
+    let mut count = 0;
     for element in elements(pattern) {
         count += usize::from(element != Element::Star);
         match element {
@@ -303,7 +307,8 @@ fn read_class(class: &[u8]) -> (ByteSet, &[u8]) {
                 break;
             }
             [one, b'-', other, rest @ ..] => {
-                let (one, other) = (one.cast_signed(), other.cast_signed());
+                let one = one.cast_signed();
+                let other = other.cast_signed();
                 set.add_range(one.min(other), one.max(other));
                 rest
             }
@@ -331,7 +336,8 @@ impl ByteSet {
     fn add_range(&mut self, least: i8, most: i8) {
         // The words begin with these signed bytes.
         for (word, start) in self.0.iter_mut().zip([0, 64, -128, -64]) {
-            let (low, high) = (i32::from(least) - start, i32::from(most) - start);
+            let low = i32::from(least) - start;
+            let high = i32::from(most) - start;
             if high >= 0 && low < 64 {
                 *word |= u64::MAX << low.max(0) & u64::MAX >> (63 - high.min(63));
             }
@@ -586,7 +592,8 @@ mod tests {
 
     #[test]
     fn only_long_searches_for_sets_are_refused() {
-        let (any, pairs) = ("?".repeat(30_000), "a?".repeat(128));
+        let any = "?".repeat(30_000);
+        let pairs = "a?".repeat(128);
         for accepted in [
             format!("*{any}b{any}*"),
             format!("a{any}b*c{any}d"),
@@ -606,7 +613,8 @@ mod tests {
     fn a_range_has_the_bytes_between_its_ends() {
         for least in (i8::MIN..=i8::MAX).step_by(3) {
             for most in least..=i8::MAX {
-                let (mut set, mut expected) = (ByteSet::NONE, ByteSet::NONE);
+                let mut set = ByteSet::NONE;
+                let mut expected = ByteSet::NONE;
                 set.add_range(least, most);
                 (least..=most).for_each(|byte| expected.add(byte.cast_unsigned()));
                 assert_eq!(set, expected, "{least} to {most}");
@@ -653,19 +661,22 @@ mod tests {
     proptest! {
         #[test]
         fn agrees_with_the_definition(pattern in "[ab*?^\\[\\]\\\\-]{0,9}", text in "[ab\\]-]{1,8}") {
-            let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
+            let pattern = pattern.as_bytes();
+            let text = text.as_bytes();
             prop_assert_eq!(matches(pattern, text), slow(pattern, text));
         }
 
         #[test]
         fn skips_agree_with_the_definition(pattern in "[ab*?]{0,12}", text in "[ab]{1,10}") {
-            let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
+            let pattern = pattern.as_bytes();
+            let text = text.as_bytes();
             prop_assert_eq!(matches(pattern, text), slow(pattern, text));
         }
 
         #[test]
         fn prefix_opens_every_match(pattern in "[ab*?\\\\]{0,6}", text in "[ab]{1,6}") {
-            let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
+            let pattern = pattern.as_bytes();
+            let text = text.as_bytes();
             if matches(pattern, text) {
                 match prefix(pattern) {
                     Prefix::Every => {}

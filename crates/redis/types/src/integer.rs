@@ -124,7 +124,8 @@ mod tests {
     proptest! {
         #[test]
         fn writes_what_it_parses(number: i64, unsigned: u64, shift in 0u32..64) {
-            let (number, unsigned) = (number >> shift, unsigned >> shift);
+            let number = number >> shift;
+            let unsigned = unsigned >> shift;
             let mut out = Vec::new();
             write_i64(&mut out, number);
             prop_assert_eq!(&out, &number.to_string().into_bytes());

@@ -118,13 +118,15 @@ fn fill<E>(
     mut report: impl FnMut(usize, u64),
 ) -> Result<u32, E> {
     let mut row = vec![0u32; second.len() + 1];
-    let (mut place, mut next_step) = (0, STEP);
+    let mut place = 0;
+    let mut next_step = STEP;
     for byte in first {
         if place >= next_step {
             proceed()?;
             next_step = place + STEP;
         }
-        let (mut corner, mut left) = (0, 0);
+        let mut corner = 0;
+        let mut left = 0;
         for (other, entry) in second.iter().zip(&mut row[1..]) {
             let up = *entry;
             let same = byte == other;
@@ -140,9 +142,11 @@ fn fill<E>(
 
 /// Passes the runs to `tell`, from the last to the first.
 fn walk_back(first: &[u8], second: &[u8], ups: &Bits, mut report: impl FnMut(Match)) {
-    let (mut i, mut j) = (first.len(), second.len());
+    let mut i = first.len();
+    let mut j = second.len();
     while i > 0 && j > 0 {
-        let (end, other_end) = (i, j);
+        let end = i;
+        let other_end = j;
         while i > 0 && j > 0 && first[i - 1] == second[j - 1] {
             (i, j) = (i - 1, j - 1);
         }
@@ -193,7 +197,8 @@ mod tests {
 
     #[test]
     fn documented_example() {
-        let (one, other) = (b"ohmytext", b"mynewtext");
+        let one = b"ohmytext";
+        let other = b"mynewtext";
         assert_eq!(sequence(one, other, &mut always).unwrap(), b"mytext");
         assert_eq!(length(one, other, &mut always), Ok(6));
         let both = vec![run(4..=7, 5..=8), run(2..=3, 0..=1)];
@@ -229,7 +234,8 @@ mod tests {
 
     #[test]
     fn the_caller_can_end_the_work() {
-        let (long, mut calls) = (vec![0; 1 << 20], 0);
+        let long = vec![0; 1 << 20];
+        let mut calls = 0;
         let mut proceed = || {
             calls += 1;
             if calls < 3 { Ok(()) } else { Err("ended") }
@@ -250,7 +256,8 @@ mod tests {
                 };
             }
         }
-        let (mut i, mut j) = (first.len(), second.len());
+        let mut i = first.len();
+        let mut j = second.len();
         let mut matches: Vec<Match> = Vec::new();
         while i > 0 && j > 0 {
             if first[i - 1] != second[j - 1] {
@@ -275,7 +282,8 @@ mod tests {
     proptest! {
         #[test]
         fn agrees_with_the_table(first in "[abc]{0,40}", second in "[abcd]{0,40}") {
-            let (first, second) = (first.as_bytes(), second.as_bytes());
+            let first = first.as_bytes();
+            let second = second.as_bytes();
             let expected = slowly(first, second);
             prop_assert_eq!(length(first, second, &mut always), Ok(expected.length));
             prop_assert_eq!(sequence(first, second, &mut always).unwrap().len(), expected.length as usize);

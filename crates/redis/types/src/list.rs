@@ -121,7 +121,9 @@ fn unpack_length<'a>(bytes: impl Iterator<Item = &'a u8>) -> Option<(usize, usiz
 }
 
 fn pack(item: &[u8], into: &mut Vec<u8>) {
-    let (mut bytes, mut width, mut rest) = ([0; MAX_WIDTH], 0, item.len());
+    let mut bytes = [0; MAX_WIDTH];
+    let mut width = 0;
+    let mut rest = item.len();
     loop {
         bytes[width] = (rest & 0x7f) as u8;
         rest >>= 7;
@@ -178,7 +180,8 @@ impl List {
     /// Replaces the items with these indexes, which must exist, by `items`.
     pub fn splice<'i>(&mut self, range: Range<usize>, items: impl IntoIterator<Item = &'i [u8]>) {
         let offsets = self.items().offsets(&range);
-        let (mut packed, mut count) = (Vec::new(), 0);
+        let mut packed = Vec::new();
+        let mut count = 0;
         for item in items {
             pack(item, &mut packed);
             count += 1;
@@ -209,7 +212,8 @@ impl List {
         if removed == 0 {
             return 0;
         }
-        let (mut kept, mut rest) = (Vec::with_capacity(self.packed.len()), self.items());
+        let mut kept = Vec::with_capacity(self.packed.len());
+        let mut rest = self.items();
         let mut seen = 0;
         loop {
             let before = rest.packed;
@@ -292,7 +296,8 @@ impl Exchange for List {
 
     /// Checks the lengths before and behind each item, and the number of items.
     fn admit(self) -> Result<List, Defect> {
-        let (mut rest, mut count) = (&self.packed[..], 0);
+        let mut rest = &self.packed[..];
+        let mut count = 0;
         while let Some((length, width)) = unpack_length(rest.iter()) {
             let (Some(before), Some(behind)) =
                 (rest.get(..width), rest.get(width + length..2 * width + length))
@@ -330,7 +335,8 @@ fn listpack_size(item: &[u8]) -> usize {
 pub fn resolve(start: i64, stop: i64, count: usize) -> Range<usize> {
     let count = count as i64;
     let from_front = |index: i64| if index < 0 { index.saturating_add(count) } else { index };
-    let (start, stop) = (from_front(start).max(0), from_front(stop).min(count - 1));
+    let start = from_front(start).max(0);
+    let stop = from_front(stop).min(count - 1);
     if start > stop { 0..0 } else { start as usize..stop as usize + 1 }
 }
 

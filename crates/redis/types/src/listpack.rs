@@ -80,7 +80,9 @@ pub fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 /// their number.
 pub fn is_valid(pack: &[u8]) -> bool {
     let Some((_, [])) = split(pack) else { return false };
-    let (mut rest, mut found, mut back) = (&pack[HEADER..], 0, Vec::new());
+    let mut rest = &pack[HEADER..];
+    let mut found = 0;
+    let mut back = Vec::new();
     while rest[0] != END {
         let Some((_, length)) = decode(rest) else { return false };
         back.clear();

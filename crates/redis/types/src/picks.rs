@@ -25,7 +25,8 @@ pub fn distinct(count: usize, length: usize, random: &mut Rng) -> Vec<usize> {
 
 /// The items at ascending positions.
 pub fn at<I: Iterator>(positions: &[usize], items: I) -> impl Iterator<Item = I::Item> {
-    let (mut items, mut next) = (items, 0);
+    let mut items = items;
+    let mut next = 0;
     positions.iter().map_while(move |position| {
         let item = items.nth(position - next);
         next = position + 1;

@@ -66,7 +66,8 @@ fn read_hexadecimal(text: &[u8]) -> Option<f64> {
     if whole.is_empty() && fraction.is_empty() {
         return None;
     }
-    let (mut mantissa, mut dropped) = (0u64, 0i32);
+    let mut mantissa = 0u64;
+    let mut dropped = 0i32;
     for byte in whole.iter().chain(fraction) {
         let digit = u64::from(char::from(*byte).to_digit(16)?);
         if mantissa < 1 << 59 {

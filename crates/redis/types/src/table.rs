@@ -189,7 +189,8 @@ impl Index {
 
     /// The rows that may have this name.
     fn candidates(&self, name: &[u8]) -> impl Iterator<Item = usize> {
-        let (first, count) = (self.hasher.hash_one(name) as usize, self.slots.len());
+        let first = self.hasher.hash_one(name) as usize;
+        let count = self.slots.len();
         let slots = (0..count).map(move |step| self.slots[first.wrapping_add(step) & (count - 1)]);
         slots.take_while(|slot| *slot != 0).map(|slot| slot as usize - 1)
     }

@@ -160,7 +160,10 @@ impl Condition {
     /// # Errors
     /// The first unknown option. If all are known, a contradiction between them.
     pub fn parse<A: AsRef<[u8]>>(options: &[A]) -> Result<Condition, ConditionError> {
-        let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
+        let mut nx = false;
+        let mut xx = false;
+        let mut gt = false;
+        let mut lt = false;
         for option in options {
             let option = option.as_ref();
             let flag = match option.to_ascii_lowercase().as_slice() {

@@ -439,7 +439,8 @@ mod tests {
     #[test]
     fn a_hash_expires_with_its_last_field() {
         let field = |expires_at| {
-            let (name, value) = (b"a".to_vec(), b"b".to_vec());
+            let name = b"a".to_vec();
+            let value = b"b".to_vec();
             Object::Hash(vec![Field { name, value, expires_at }])
         };
         let at = |millis| Some(UnixMillis(millis));

@@ -20,7 +20,8 @@ const LONGEST: usize = 1 << 20;
 const FAR: u64 = 4_102_444_800_000;
 
 fn read(bytes: &[u8], longest: usize) -> Result<Vec<Item>, RdbError> {
-    let (mut reader, mut items) = (RdbReader::open(bytes, longest)?, Vec::new());
+    let mut reader = RdbReader::open(bytes, longest)?;
+    let mut items = Vec::new();
     while let Some(item) = reader.read()? {
         items.push(item);
     }
@@ -34,7 +35,8 @@ fn entries(bytes: &[u8]) -> BTreeMap<(u64, String), Entry> {
 }
 
 fn entries_of(items: Vec<Item>) -> BTreeMap<(u64, String), Entry> {
-    let (mut database, mut found) = (u64::MAX, BTreeMap::new());
+    let mut database = u64::MAX;
+    let mut found = BTreeMap::new();
     for item in items {
         match item {
             Item::Database(number) => database = number,
@@ -259,7 +261,8 @@ fn old_files_have_no_checksum() {
     let hash = Object::Hash(vec![field(b"f", b"v", None)]);
     let expected = [(b"h", hash), (b"k", Object::String(b"v".to_vec()))];
     let expected = expected.map(|(key, object)| {
-        let (key, value) = (key.to_vec(), Value::Object(object));
+        let key = key.to_vec();
+        let value = Value::Object(object);
         Item::Entry(Box::new(Entry { key, value, expires_at: None }))
     });
     assert_eq!(items, [&[Item::Database(0)][..], &expected].concat());

@@ -265,14 +265,16 @@ mod tests {
     /// The keys of the uncommitted records of a list, the removed ones last.
     fn changed_items(state: &mut State, id: CollectionId) -> Vec<Vec<u8>> {
         let Some(changed) = state.changed_records(id) else { return Vec::new() };
-        let (from, to) = (id.key(Part::Items, &[]), id.end(Part::Items));
+        let from = id.key(Part::Items, &[]);
+        let to = id.end(Part::Items);
         let all = changed.set_in((&from, &to)).chain(changed.removed_in((&from, &to)));
         all.map(|record| record.key.to_vec()).collect()
     }
 
     #[test]
     fn the_changes_of_a_script_are_seen_while_they_are_in_flight() {
-        let (write_queues, id) = (write_queues(1), CollectionId::new(Slot::of(b"key"), 1));
+        let write_queues = write_queues(1);
+        let id = CollectionId::new(Slot::of(b"key"), 1);
         let mut state = write_queues.of(QueueId::FIRST).lock();
         let key = id.key(Part::Items, b"1");
         let mut batch = WriteBatch::new();
@@ -293,7 +295,8 @@ mod tests {
 
     #[test]
     fn changes_that_are_taken_back_uncover_earlier_ones() {
-        let (write_queues, id) = (write_queues(1), CollectionId::new(Slot::of(b"key"), 1));
+        let write_queues = write_queues(1);
+        let id = CollectionId::new(Slot::of(b"key"), 1);
         let mut state = write_queues.of(QueueId::FIRST).lock();
         let [first, second] = [b"1", b"2"].map(|suffix| id.key(Part::Items, suffix));
         state.stage_element(&first, Some(b"x"));
@@ -307,12 +310,14 @@ mod tests {
 
     #[test]
     fn an_undone_request_restores_the_changes_that_it_has_replaced() {
-        let (write_queues, id) = (write_queues(1), CollectionId::new(Slot::of(b"key"), 1));
+        let write_queues = write_queues(1);
+        let id = CollectionId::new(Slot::of(b"key"), 1);
         let mut state = write_queues.of(QueueId::FIRST).lock();
         let [first, second, third] = [b"1", b"2", b"3"].map(|suffix| id.key(Part::Items, suffix));
         state.stage_element(&first, Some(b"a"));
         state.stage_element(&second, Some(b"b"));
-        let (before, start) = (state.gathered(), state.begin_request());
+        let before = state.gathered();
+        let start = state.begin_request();
         state.stage_element(&first, Some(b"c"));
         state.stage_element(&second, Some(b"longer"));
         state.stage_element(&second, None);
@@ -329,7 +334,8 @@ mod tests {
 
     #[test]
     fn a_completed_batch_leaves_the_order() {
-        let (write_queues, id) = (write_queues(1), CollectionId::new(Slot::of(b"key"), 1));
+        let write_queues = write_queues(1);
+        let id = CollectionId::new(Slot::of(b"key"), 1);
         let queue = write_queues.of(QueueId::FIRST);
         for suffix in [1, 2, 1, 3] {
             let mut state = queue.lock();
@@ -344,7 +350,8 @@ mod tests {
 
     #[test]
     fn each_element_that_exists_has_one_lot() {
-        let (write_queues, id) = (write_queues(1), CollectionId::new(Slot::of(b"key"), 1));
+        let write_queues = write_queues(1);
+        let id = CollectionId::new(Slot::of(b"key"), 1);
         let mut state = write_queues.of(QueueId::FIRST).lock();
         let [first, second, third] = [b"1", b"2", b"3"].map(|suffix| id.key(Part::Items, suffix));
         state.stage_element(&first, Some(b"1"));
@@ -372,7 +379,8 @@ mod tests {
     #[test]
     fn a_refused_change_of_an_element_triggers_watches() {
         let queue = WriteQueue::new(QueueId::FIRST, Arc::new(Full), Arc::default());
-        let (mut state, flag) = (queue.lock(), WatchFlag::default());
+        let mut state = queue.lock();
+        let flag = WatchFlag::default();
         let id = CollectionId::new(Slot::of(b"key"), 1);
         state.stage_element(&id.key(Part::Items, b"1"), Some(b"x"));
         state.watch(KeyspaceNumber::DEFAULT, b"key", &flag);

@@ -38,7 +38,9 @@ impl VolumeWatch {
             return;
         }
         self.logged = fullness;
-        let (directory, free, reserved) = (store.directory().display(), space.free, space.reserved);
+        let directory = store.directory().display();
+        let free = space.free;
+        let reserved = space.reserved;
         match fullness {
             Fullness::Ample => {
                 tracing::info!(%directory, free, reserved, "disk has free space again");

@@ -247,7 +247,8 @@ impl WriteQueue {
             pacing: pacing::Pacing::default(),
             disk: full_disk::DiskState::default(),
         };
-        let (state, long_proposals) = (Mutex::new(state), AtomicUsize::new(0));
+        let state = Mutex::new(state);
+        let long_proposals = AtomicUsize::new(0);
         WriteQueue { state, changed: Condvar::new(), outcomes, long_proposals }
     }
 
@@ -431,7 +432,8 @@ impl State {
         for flying in in_flight.rev() {
             let batch = &flying.proposed.batch;
             if let Some(found) = flying.overlay.find(batch, keyspace, key) {
-                let (batch, effect) = (id(flying.proposed.number), batch.operation(found).effect);
+                let effect = batch.operation(found).effect;
+                let batch = id(flying.proposed.number);
                 return Some(Uncommitted { batch, operation: found, effect });
             }
         }

@@ -216,7 +216,8 @@ mod tests {
 
     #[test]
     fn a_lock_covers_its_keys_while_it_is_held() {
-        let (mut locks, locked) = (Locks::default(), keys(&["a"]));
+        let mut locks = Locks::default();
+        let locked = keys(&["a"]);
         locks.request(&locked);
         assert!(!locks.cover(b"a"));
         assert!(locks.try_grant(&locked));

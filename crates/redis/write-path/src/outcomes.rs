@@ -168,7 +168,8 @@ mod tests {
 
     #[test]
     fn a_task_waits_until_its_batch_has_completed() {
-        let (outcomes, mut context) = (Outcomes::default(), Context::from_waker(Waker::noop()));
+        let outcomes = Outcomes::default();
+        let mut context = Context::from_waker(Waker::noop());
         let mut wait = pin!(outcomes.wait_for(BatchNumber(2)));
         assert!(wait.as_mut().poll(&mut context).is_pending());
         outcomes.complete(BatchNumber(1));

@@ -109,7 +109,8 @@ mod tests {
         fn it_finds_what_a_map_would(
             steps in prop::collection::vec((0_u16..2, 0_u8..20, prop::bool::ANY), 0..400),
         ) {
-            let (mut overlay, mut batch) = (Overlay::default(), WriteBatch::new());
+            let mut overlay = Overlay::default();
+            let mut batch = WriteBatch::new();
             let mut model = HashMap::new();
             for (keyspace, key, ask) in steps {
                 let keyspace = KeyspaceNumber(keyspace);

@@ -158,7 +158,8 @@ impl State {
             self.take_back(&batch);
             return self.refused(number, BatchError::NotLed);
         }
-        let (operations, shard) = (batch.len(), self.queue_id.shard());
+        let operations = batch.len();
+        let shard = self.queue_id.shard();
         if let Some(recorder) = self.observed.recorder.get() {
             let in_flight = head_in_flight(&self.in_flight, shard);
             recorder.record(shard, in_flight, &mut batch, &notes);

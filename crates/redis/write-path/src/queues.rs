@@ -282,7 +282,8 @@ impl TouchedQueues {
 
     #[inline]
     pub fn add(&self, queue_id: QueueId) {
-        let (word, bit) = (queue_id.index() / Self::BITS, queue_id.index() % Self::BITS);
+        let word = queue_id.index() / Self::BITS;
+        let bit = queue_id.index() % Self::BITS;
         self.words[word].set(self.words[word].get() | 1 << bit);
         self.used_words.set(self.used_words.get() | 1 << word);
     }

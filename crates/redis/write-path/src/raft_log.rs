@@ -148,7 +148,8 @@ impl Log for RaftLog {
         let reservation = reserve_space(&group, proposed, &self.completions.reserved)?;
         group.check(&proposed.batch)?;
         self.metrics.batch(&proposed.batch);
-        let (id, completions) = (self.id(proposed.number), self.completions.clone());
+        let id = self.id(proposed.number);
+        let completions = self.completions.clone();
         let effects = proposed.batch.len();
         let done = move |outcome: Result<_, aryavarth_replication::Error>| {
             drop(reservation);

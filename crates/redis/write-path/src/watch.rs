@@ -146,7 +146,8 @@ mod tests {
         let store = KvStore::in_memory().unwrap();
         let other = store.keyspace("db1", Keyspace::hashed()).unwrap();
         other.set("there", "x").unwrap();
-        let (flags, mut watches) = ([(); 3].map(|()| WatchFlag::default()), Watches::default());
+        let flags = [(); 3].map(|()| WatchFlag::default());
+        let mut watches = Watches::default();
         watches.add(store.number(), b"missing", &flags[0]);
         watches.add(store.number(), b"there", &flags[1]);
         watches.add(other.number(), b"missing", &flags[2]);

@@ -26,7 +26,8 @@ pub fn keep_current(
     indexer: &Indexer,
     definitions: impl Fn() -> Option<Vec<Arc<Definition>>>,
 ) {
-    let (mut upkeep, mut next_check) = (Upkeep::default(), Duration::ZERO);
+    let mut upkeep = Upkeep::default();
+    let mut next_check = Duration::ZERO;
     let background = Background { data, uncommitted: &Uncommitted::default() };
     if is_indexing(data) {
         indexer.resume();

@@ -149,7 +149,8 @@ impl Checkpoints {
     ) -> Result<()> {
         let bookmark = self.store.bookmark();
         changes.deliver(data)?;
-        let (mut indexes, mut segments) = (Vec::new(), Vec::new());
+        let mut indexes = Vec::new();
+        let mut segments = Vec::new();
         for index in all {
             match index.capture() {
                 Captured::Saved(saved, own) => {

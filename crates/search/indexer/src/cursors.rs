@@ -101,7 +101,8 @@ impl Cursors {
                 cursor.memory -=
                     rows.iter().map(|row| row.memory() - size_of::<Row>()).sum::<usize>();
                 cursor.last_used = clock::monotonic();
-                let (total, is_done) = (cursor.total, rows.len() < count);
+                let total = cursor.total;
+                let is_done = rows.len() < count;
                 Some((total, rows, is_done.then(|| open.remove(&name))))
             })
             .ok_or(NOT_FOUND)?;

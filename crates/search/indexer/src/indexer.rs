@@ -94,7 +94,8 @@ impl Indexer {
         let Some(folder) = self.storage.folder().filter(|_| self.resumed.is_completed()) else {
             return Ok(());
         };
-        let (mut checkpoints, version) = (self.checkpoints.lock(), self.storage.version());
+        let mut checkpoints = self.checkpoints.lock();
+        let version = self.storage.version();
         if checkpoints.has_clock_gone_back() {
             tracing::warn!("clock behind the saved search indexes; rebuilding them");
             self.rebuild_all();
@@ -190,7 +191,8 @@ impl Indexer {
         let graphs = earlier.filter_map(|(_, index)| index.if_complete(Index::save_graphs)).next();
         let graphs = graphs.unwrap_or_else(|| self.storage.graphs.read(name));
         self.store.set_watcher(Some(Arc::clone(&self.changes) as Arc<dyn Watcher>));
-        let (changes, storage) = (Arc::clone(&self.changes), Arc::clone(&self.storage));
+        let changes = Arc::clone(&self.changes);
+        let storage = Arc::clone(&self.storage);
         Arc::new(LiveIndex::new(definition, graphs, Usage::new(&self.totals), changes, storage))
     }
 
@@ -199,7 +201,8 @@ impl Indexer {
         let _changing = self.changing.lock();
         let mut indexes = self.indexes.write();
         let is_unused = indexes.get(&id).is_some_and(|index| Arc::strong_count(index) == 1);
-        let (removed, is_empty) = (is_unused.then(|| indexes.remove(&id)), indexes.is_empty());
+        let removed = is_unused.then(|| indexes.remove(&id));
+        let is_empty = indexes.is_empty();
         // Writers wait for the lock, and freeing an index takes long.
         drop(indexes);
         drop(removed);

@@ -18,12 +18,14 @@ pub(crate) fn scan_keys(
     supervisor: &dyn Supervisor<'_>,
     memory: &dyn Memory,
 ) -> Result<Vec<Vec<u8>>> {
-    let (schema, names) = (&live.schema, live.schema.needed_fields());
+    let schema = &live.schema;
+    let names = live.schema.needed_fields();
     let is_asked = |key: &Key| match part {
         Part::Whole => covers(schema, key),
         Part::Slots(accepts) => covers(schema, key) && accepts(Slot::of(key).number()),
     };
-    let (mut keys, mut next) = (BTreeSet::new(), Some(ScanPosition::START));
+    let mut keys = BTreeSet::new();
+    let mut next = Some(ScanPosition::START);
     while let Some(position) = next {
         supervisor.check()?;
         let mut found = Vec::new();

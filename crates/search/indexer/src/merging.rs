@@ -22,7 +22,9 @@ const SCRUBBED: usize = 256 << 10;
 /// Works until the server stops.
 pub fn keep_merging(data: &Data, indexer: &Indexer) {
     let background = Background { data, uncommitted: &Uncommitted::default() };
-    let (mut paused_until, mut is_failing, mut scrub) = (Duration::ZERO, false, Scrub::default());
+    let mut paused_until = Duration::ZERO;
+    let mut is_failing = false;
+    let mut scrub = Scrub::default();
     while !data.shutdown().is_requested() {
         let folder = indexer.storage().folder().filter(|_| clock::monotonic() >= paused_until);
         let mut has_merged = false;

@@ -146,7 +146,8 @@ impl Moment<'_> {
             Found::LargeJson(id, totals) => Content::Json(self.text(id, totals, &mut gathered)?),
         };
         let content = gathered.is_complete.then_some(content);
-        let (deadline, slot) = (gathered.deadline.map(|at| at.0), Slot::of(key).number());
+        let deadline = gathered.deadline.map(|at| at.0);
+        let slot = Slot::of(key).number();
         Ok(Some(Stored { content, order: version.0, deadline, slot }))
     }
 

@@ -42,7 +42,9 @@ impl Batch<'_> {
     #[inline]
     pub fn shared_with(&mut self, block: &[u32]) -> &[(u32, u32)] {
         let Some(&last) = block.last() else { return &[] };
-        let (start, base, mut count) = (self.next, self.base, 0);
+        let start = self.next;
+        let base = self.base;
+        let mut count = 0;
         let rest = &self.documents[start..];
         let rest = &rest[..rest.partition_point(|it| it - base <= last)];
         self.next += rest.len();

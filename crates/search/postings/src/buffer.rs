@@ -27,7 +27,8 @@ const INLINE: usize = 16;
 
 impl From<&[u8]> for Term {
     fn from(bytes: &[u8]) -> Term {
-        let (mut start, length) = ([0; INLINE], bytes.len().min(INLINE));
+        let mut start = [0; INLINE];
+        let length = bytes.len().min(INLINE);
         start[..length].copy_from_slice(&bytes[..length]);
         Term { start, length: length as u8, long: (bytes.len() > INLINE).then(|| bytes.into()) }
     }

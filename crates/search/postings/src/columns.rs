@@ -104,14 +104,17 @@ impl ColumnTable {
         file: &mut impl Write,
         values: impl Iterator<Item = &'v [u8]> + Clone,
     ) -> io::Result<()> {
-        let (mut length, mut width, mut has_ends) = (0, None, false);
+        let mut length = 0;
+        let mut width = None;
+        let mut has_ends = false;
         for value in values.clone() {
             file.write_all(value)?;
             length += value.len();
             has_ends |= *width.get_or_insert(value.len()) != value.len();
         }
         let middle = self.start_of(self.ends.len()) + length;
-        let (mut end_of_value, mut end) = (0, middle);
+        let mut end_of_value = 0;
+        let mut end = middle;
         for value in values.take_while(|_| has_ends) {
             end_of_value += value.len();
             end += size_of::<Number>();

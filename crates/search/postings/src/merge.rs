@@ -38,7 +38,8 @@ pub struct Merge<'m> {
 impl Merge<'_> {
     /// `None` if no document is current. The files are not synced.
     pub fn write(&self, destination: Destination<'_>) -> Result<Option<Segment>> {
-        let (mut numbers, mut documents) = (Vec::new(), 0);
+        let mut numbers = Vec::new();
+        let mut documents = 0;
         for document in self.layers.iter().flat_map(|layer| layer.documents()) {
             let is_current = (self.is_current)(document);
             numbers.push(if is_current { documents } else { DROPPED });
@@ -125,14 +126,17 @@ impl Writer<'_> {
 
     fn write_terms(&self, mut output: Output<'_, '_>) -> io::Result<()> {
         // The next term of each layer, and its postings.
-        let (mut queue, mut streams) = (BinaryHeap::new(), Vec::new());
+        let mut queue = BinaryHeap::new();
+        let mut streams = Vec::new();
         for layer in self.merge.layers {
             let mut terms = layer.terms_from(b"")?;
             let Some((term, postings)) = terms.next_with(b"") else { continue };
             queue.push(Reverse((term.to_vec(), streams.len())));
             streams.push((*layer, terms, postings));
         }
-        let (mut is_open, mut positions, mut gaps) = (false, Vec::new(), Vec::new());
+        let mut is_open = false;
+        let mut positions = Vec::new();
+        let mut gaps = Vec::new();
         while let Some(Reverse((mut term, place))) = queue.pop() {
             self.check()?;
             let (layer, terms, postings) = &mut streams[place];
@@ -179,7 +183,8 @@ impl Writer<'_> {
     }
 
     fn write_columns(&self, file: &mut FileWriter) -> io::Result<()> {
-        let (layers, mut table) = (self.merge.layers, ColumnTable::default());
+        let layers = self.merge.layers;
+        let mut table = ColumnTable::default();
         table.documents = self.documents;
         for number in 0..layers.iter().map(|layer| layer.columns()).max().unwrap_or(0) {
             self.check()?;

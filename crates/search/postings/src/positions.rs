@@ -62,7 +62,8 @@ impl Positions {
     #[inline]
     pub fn signatures(&self) -> impl Iterator<Item = u64> {
         self.documents.iter().map(|span| {
-            let (positions, count) = (&self.all[span.start as usize..], span.count as usize);
+            let positions = &self.all[span.start as usize..];
+            let count = span.count as usize;
             let bit = |(at, position): (usize, &u32)| u64::from(at < count) << (position % 64);
             match positions.first_chunk::<WINDOW>().filter(|_| count <= WINDOW) {
                 Some(window) => window.iter().enumerate().map(bit).fold(0, |all, bit| all | bit),
@@ -106,11 +107,13 @@ impl Positions {
             decode(&mut self.sums, 0, total);
         }
         for &(at, place) in wanted {
-            let (mut first, count) = (self.starts[at as usize], counts[at as usize] as usize);
+            let mut first = self.starts[at as usize];
+            let count = counts[at as usize] as usize;
             if !is_together {
                 decode(&mut self.sums, std::mem::take(&mut first), count);
             }
-            let (before, sums) = (self.sums[first as usize], &self.sums[first as usize + 1..]);
+            let before = self.sums[first as usize];
+            let sums = &self.sums[first as usize + 1..];
             let start = self.all.len();
             match sums.first_chunk::<WINDOW>().filter(|_| count <= WINDOW) {
                 Some(window) => {

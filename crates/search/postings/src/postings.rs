@@ -148,8 +148,8 @@ impl<'l> Postings<'l> {
                 return Ok(());
             }
         };
-        let (mut blocks, mut reader) =
-            (blocks(segment, info, WithFreqs)?, segment.positions(info)?);
+        let mut blocks = blocks(segment, info, WithFreqs)?;
+        let mut reader = segment.positions(info)?;
         let mut batch = Batch::new(documents, self.base, self.count());
         let (mut first, mut offset) =
             Some(self.last_block.get()).filter(|it| Some(it.0) <= batch.next()).unwrap_or_default();

@@ -37,7 +37,8 @@ fn merge(
 
 /// All that can be read of a layer.
 fn content(layer: Layer<'_>) -> Result<Vec<String>> {
-    let (mut lines, mut terms) = (Vec::new(), layer.terms_from(b"")?);
+    let mut lines = Vec::new();
+    let mut terms = layer.terms_from(b"")?;
     while let Some((term, postings)) = terms.next_with(b"") {
         lines.push(format!(
             "{term:?} {:?} {}",
@@ -70,7 +71,8 @@ fn content(layer: Layer<'_>) -> Result<Vec<String>> {
 
 #[test]
 fn a_merge_has_exactly_the_current_documents() {
-    let (first, second) = (buffer(0..512), buffer(512..900));
+    let first = buffer(0..512);
+    let second = buffer(512..900);
     let segment = merge(&[Layer::of_buffer(&first, 9)], &|_| true, Destination::Memory).unwrap();
     let layers = [Layer::of_segment(&segment, 0), Layer::of_buffer(&second, 512)];
     for is_current in [|_| true, |it| it % 7 != 0, |it| it < 256, |it| it == 899] {

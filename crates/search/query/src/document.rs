@@ -195,7 +195,8 @@ impl<'m> Opened<'m> {
                 (Json::Bool(yes), FieldKind::Tag { .. }) => yes.to_string(),
                 (Json::String(text), kind) if !matches!(kind, FieldKind::Numeric) => text.clone(),
                 (_, kind) => {
-                    let (kind, name) = (kind.name(), quoted(&field.name));
+                    let kind = kind.name();
+                    let name = quoted(&field.name);
                     return Err(format!("Invalid JSON type for the {kind} field `{name}`"));
                 }
             };
@@ -297,7 +298,8 @@ impl Document {
     pub fn of(schema: &Schema, key: &[u8], opened: &Opened<'_>) -> Extracted<Option<Document>> {
         let memory = opened.memory;
         if let Some((_, filter)) = &schema.filter {
-            let (mut row, mut length) = (Row::default(), Length { bytes: 0, memory });
+            let mut row = Row::default();
+            let mut length = Length { bytes: 0, memory };
             for name in BTreeSet::from_iter(filter.properties()) {
                 let value = schema.selector(name).and_then(|it| opened.value(&it, JsonForm::First));
                 length.add(value.as_ref().map_or(0, Value::memory))?;
@@ -317,7 +319,8 @@ impl Document {
             schema.fields.iter().map(|field| extract(schema, field, language, opened, &mut length));
         let fields: Vec<_> = fields.collect::<Extracted<_>>()?;
         let is_inexact = |&number: &FieldNumber| {
-            let (field, sort_key) = (&schema.fields[number], &fields[number].1);
+            let field = &schema.fields[number];
+            let sort_key = &fields[number].1;
             field.is_sorted_by_text()
                 && match opened.value(&field.selector, JsonForm::All).unwrap_or_default() {
                     Value::Text(text) => Some(text) != *sort_key,

@@ -232,7 +232,8 @@ impl Row {
         let mut words = words.into_iter();
         let aryavarth_resp::Value::Integer(order) = words.next()? else { return None };
         let mut values = words.map(Value::decode);
-        let (score, distance) = (values.next()?.number()?, values.next()?.number()?);
+        let score = values.next()?.number()?;
+        let distance = values.next()?.number()?;
         let rank = Rank { score, distance, order: order as u64, sort_key: values.next()? };
         let (payload, Value::Text(key)) = (values.next()?, values.next()?) else { return None };
         let mut fields = Vec::new();

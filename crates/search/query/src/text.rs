@@ -92,7 +92,8 @@ pub(crate) fn is_word_byte(byte: u8) -> bool {
 /// Reads while `is_part` accepts characters. A backslash makes it accept the next sign, and is removed.
 /// Also returns the number of bytes that were read.
 pub(crate) fn escaped(text: &[u8], is_part: impl Fn(u8) -> bool) -> (Vec<u8>, usize) {
-    let (mut word, mut length) = (Vec::new(), 0);
+    let mut word = Vec::new();
+    let mut length = 0;
     loop {
         let (byte, step) = match text[length..] {
             [b'\\', sign, ..] if !sign.is_ascii_alphanumeric() => (sign, 2),
@@ -106,7 +107,8 @@ pub(crate) fn escaped(text: &[u8], is_part: impl Fn(u8) -> bool) -> (Vec<u8>, us
 
 /// The words of a text, in lower case. A backslash makes the next character part of the word.
 pub(crate) fn words(text: &[u8], language: Language) -> impl Iterator<Item = Vec<u8>> {
-    let (mut bytes, lacks_spaces) = (text.iter(), language.lacks_spaces());
+    let mut bytes = text.iter();
+    let lacks_spaces = language.lacks_spaces();
     std::iter::from_fn(move || {
         let mut word = Vec::new();
         loop {

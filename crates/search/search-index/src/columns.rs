@@ -61,7 +61,8 @@ pub struct Entry {
 impl Entry {
     pub fn encode(&self) -> Vec<u8> {
         let floats = [self.score, self.length, self.top_frequency].map(f32::to_le_bytes);
-        let (order, records) = (self.order.to_le_bytes(), self.records.to_le_bytes());
+        let order = self.order.to_le_bytes();
+        let records = self.records.to_le_bytes();
         [&order, floats.as_flattened(), &records, &self.slot.to_le_bytes()].concat()
     }
 

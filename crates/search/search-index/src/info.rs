@@ -37,7 +37,8 @@ fn describe(
     indexed: f64,
     protocol: Protocol,
 ) -> Pairs {
-    let (schema, summary) = (index.schema(), index.summary());
+    let schema = index.schema();
+    let summary = index.summary();
     let count = |number: usize| Value::Integer(number as i64);
     let megabytes = |bytes: usize| Value::Double(bytes as f64 / f64::from(1 << 20));
     let vector_bytes: usize = index.vectors().map(|(_, vectors)| vectors.memory()).sum();

@@ -145,7 +145,8 @@ fn request(schema: &Arc<Schema>, query: &str, vector: &[u8], options: &str) -> R
 
 /// The keys that the model finds, sorted.
 fn expected(request: &Request, keys: &Keys) -> Vec<Vec<u8>> {
-    let (schema, mut found) = (&*request.schema, Vec::new());
+    let schema = &*request.schema;
+    let mut found = Vec::new();
     for (key, content) in &keys.0 {
         let Ok(Some(document)) = &Document::of(schema, key, &Opened::new(content.clone(), keys))
         else {
@@ -176,7 +177,8 @@ fn in_parts(index: &Index, request: &Request, keys: &Keys) -> Found {
 
 /// `plain` has the same documents, all in its buffer.
 fn check(random: &mut Rng, [index, plain]: &[Index; 2], keys: &Keys) -> usize {
-    let (mut text, vector) = (query(random, 3), bytes(vector(random)));
+    let mut text = query(random, 3);
+    let vector = bytes(vector(random));
     if random.u8(..3) == 0 {
         text = format!("({text})=>[KNN {} @{} $x]", random.u8(..8), pick(random, &["v", "w"]));
     }
@@ -227,21 +229,24 @@ fn restarted(index: &Index, folder: &Arc<Folder>, stored: &BTreeMap<Vec<u8>, Sto
 #[test]
 fn the_index_answers_as_the_model_does() {
     for (seed, source) in (0..6).zip([Source::Hash, Source::Json].into_iter().cycle()) {
-        let (random, mut keys, mut stored) =
-            (&mut Rng::with_seed(seed), Keys::default(), BTreeMap::new());
+        let random = &mut Rng::with_seed(seed);
+        let mut keys = Keys::default();
+        let mut stored = BTreeMap::new();
         let folder = Folder::new(Arc::new(MemoryDisk::new()), "/search".into());
         let to = Destination::Folder(&folder);
         let mut indexes = [(); 2].map(|()| Index::new(schema(source), &SavedGraphs::new()));
         indexes.iter_mut().for_each(Index::end_loading);
-        let (mut plan, mut hits, mut merges) = (None, 0, 0);
+        let mut plan = None;
+        let mut hits = 0;
+        let mut merges = 0;
         for order in 0..600 {
             let slot = random.u16(..if seed < 4 { 40 } else { 150 });
             let key = format!("{}:{slot}", "key".repeat(usize::from(slot % 2) * 100)).into_bytes();
             keys.0.remove(&key);
             stored.remove(&key);
             if random.u8(..4) > 0 {
-                let (content, deadline) =
-                    (content(random, source), Some(order + random.u64(1..400)));
+                let content = content(random, source);
+                let deadline = Some(order + random.u64(1..400));
                 keys.0.insert(key.clone(), content.clone());
                 stored
                     .insert(key.clone(), Stored { content: Some(content), order, deadline, slot });
@@ -287,7 +292,8 @@ fn the_index_answers_as_the_model_does() {
 
 #[test]
 fn mutilated_queries_and_expressions_cause_no_panic() {
-    let (random, mut keys) = (&mut Rng::with_seed(1), Keys::default());
+    let random = &mut Rng::with_seed(1);
+    let mut keys = Keys::default();
     let mut index = Index::new(schema(Source::Hash), &SavedGraphs::new());
     for slot in 0..5 {
         let content = content(random, Source::Hash);

@@ -87,7 +87,8 @@ fn each_use_of_a_long_value_is_a_step_of_its_own() {
 #[test]
 fn lookups_and_paths_count_although_they_find_nothing() {
     let fields = (0..20_000).map(|it: u32| (it.to_string().into_bytes(), Vec::new()));
-    let (hash, of_hash) = (Content::Hash(fields.collect()), "SCHEMA t TAG");
+    let hash = Content::Hash(fields.collect());
+    let of_hash = "SCHEMA t TAG";
     let json = Content::Json(format!("[{}{:?}]", "0,".repeat(2000), "x".repeat(200_000)).into());
     for (schema, content, line) in [
         (of_hash, &hash, format!("AGGREGATE * LOAD * GROUPBY 200 {}", repeated(200, "@m# "))),

@@ -225,7 +225,8 @@ impl Query {
         let (at_least, at_most) = match self.coder.metric {
             Metric::L2 => {
                 let squares = own.norm * own.norm + code.squared_norm();
-                let (squared, rounding) = (squares - 2.0 * product, ROUNDING * squares);
+                let squared = squares - 2.0 * product;
+                let rounding = ROUNDING * squares;
                 let error = (own.residual + code.residual) * (1.0 + ROUNDING);
                 let near = ((squared - rounding).max(0.0).sqrt() - error).max(0.0);
                 let far = (squared + rounding).sqrt() + error;

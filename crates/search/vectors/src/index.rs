@@ -97,7 +97,8 @@ impl VectorIndex {
 
     /// The fingerprint and the code of each vector of a document.
     pub fn codes(&self, document: u32) -> Vec<u8> {
-        let (nodes, mut bytes) = (self.nodes(), Vec::new());
+        let nodes = self.nodes();
+        let mut bytes = Vec::new();
         for node in nodes.of_document(document) {
             bytes.extend(nodes.fingerprints[node].to_le_bytes());
             bytes.extend(nodes.code_bytes(node));

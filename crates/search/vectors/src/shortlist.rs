@@ -62,7 +62,8 @@ impl<'a> Shortlist<'a> {
             Goal::Nearest(_) => f32::INFINITY,
             Goal::Within { radius, .. } => radius,
         };
-        let (best, kept) = (BinaryHeap::new(), Vec::new());
+        let best = BinaryHeap::new();
+        let kept = Vec::new();
         Shortlist { nodes, probe, query, goal, limit, best, kept, until_poll: 0 }
     }
 
@@ -87,8 +88,10 @@ impl<'a> Shortlist<'a> {
     /// Considers the accepted ones of these nodes. No node may come twice in a search.
     pub fn consider(&mut self, mut nodes: impl Iterator<Item = u32>) -> Result<(), VectorError> {
         loop {
-            let (mut batch, mut documents) = ([0; BATCH], [0; BATCH]);
-            let (mut seen, mut count) = (0, 0);
+            let mut batch = [0; BATCH];
+            let mut documents = [0; BATCH];
+            let mut seen = 0;
+            let mut count = 0;
             for node in nodes.by_ref().take(BATCH) {
                 seen += 1;
                 if let Some(document) = self.accepted(node) {
@@ -130,13 +133,15 @@ impl<'a> Shortlist<'a> {
 
     /// Narrows the bounds of the remaining documents, and sorts them.
     pub fn finish(mut self) -> Result<Vec<Candidate>, VectorError> {
-        let (nodes, mut kept) = (self.nodes, std::mem::take(&mut self.kept));
+        let nodes = self.nodes;
+        let mut kept = std::mem::take(&mut self.kept);
         kept.retain(|&(_, at_least)| at_least <= self.limit);
         kept.sort_unstable_by_key(|&(document, _)| document);
         kept.dedup_by_key(|&mut (document, _)| document);
         let mut candidates = Vec::with_capacity(kept.len());
         for (document, _) in kept {
-            let (mut at_least, mut at_most) = (f32::INFINITY, f32::INFINITY);
+            let mut at_least = f32::INFINITY;
+            let mut at_most = f32::INFINITY;
             for node in nodes.of_document(document) {
                 self.spend(2)?;
                 let bounds = self.query.fine_bounds(nodes.code(node));

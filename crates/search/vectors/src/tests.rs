@@ -93,7 +93,8 @@ impl Model {
     /// Checks what holds for each result, and returns its sorted exact distances.
     fn verify(&self, probe: &Probe<'_>, found: &[Candidate]) -> Vec<f32> {
         assert!(found.is_sorted_by_key(|candidate| candidate.at_least));
-        let (mut seen, mut distances) = (RoaringBitmap::new(), Vec::new());
+        let mut seen = RoaringBitmap::new();
+        let mut distances = Vec::new();
         for candidate in found {
             assert!(seen.insert(candidate.document));
             assert!(probe.among.is_none_or(|among| among.contains(candidate.document)));
@@ -134,10 +135,12 @@ impl Model {
 
 #[test]
 fn distances_follow_their_definitions() {
-    let (a, b) = ([3.0, 4.0], [0.0, 2.0]);
+    let a = [3.0, 4.0];
+    let b = [0.0, 2.0];
     assert_eq!(METRICS.map(|metric| metric.distance(&a, &b)), [13.0, -7.0, 0.2]);
     assert_eq!(METRICS.map(|metric| metric.distance(&a, &[0.0; 2])), [25.0, 1.0, 1.0]);
-    let (a, b) = ([f32::MAX, f32::MAX], [f32::MAX, f32::MIN]);
+    let a = [f32::MAX, f32::MAX];
+    let b = [f32::MAX, f32::MIN];
     assert_eq!(METRICS.map(|metric| metric.distance(&a, &b)), [f32::INFINITY, 1.0, 1.0]);
     assert_eq!(Metric::L2.distance(&[1.0; 19], &[3.0; 19]), 76.0);
 }
@@ -164,7 +167,8 @@ fn bounds_hold_for_all_magnitudes() {
     for metric in METRICS {
         for dimensions in [1, 2, 3, 17, 100, 32768] {
             let mut vector = || -> Vec<f32> {
-                let (magnitude, kind) = (rng.choice(magnitudes).unwrap(), rng.u8(..4));
+                let magnitude = rng.choice(magnitudes).unwrap();
+                let kind = rng.u8(..4);
                 let values = uniform(&mut rng, dimensions).into_iter();
                 let shaped =
                     values.map(|x| [x, x.signum(), x.powi(31), 1.0 - x * x * 1e-3][kind as usize]);
@@ -356,7 +360,8 @@ fn a_graph_is_rebuilt_after_all_vectors_were_removed() {
 fn a_saved_graph_needs_work_only_for_what_has_changed() {
     let mut rng = Rng::with_seed(9);
     let mut model = Model::large(16, Metric::Cosine, |_| uniform(&mut rng, 16));
-    let (saved, changes) = (model.index.save(), model.index.changes());
+    let saved = model.index.save();
+    let changes = model.index.changes();
     model.set(7, model.documents[&7].1.clone());
     assert!(!model.index.has_work() && model.index.changes() == changes);
     model.restart(&saved);

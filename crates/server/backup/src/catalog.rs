@@ -23,7 +23,8 @@ pub struct Catalog {
 
 impl Catalog {
     pub(crate) fn of(names: &[String]) -> Catalog {
-        let (mut catalog, mut fulls) = (Catalog::default(), Vec::new());
+        let mut catalog = Catalog::default();
+        let mut fulls = Vec::new();
         for name in names.iter().filter_map(|name| Name::parse(name)) {
             match name {
                 Name::Part(part) => catalog.logs.entry(part.shard).or_default().push(part),
@@ -71,7 +72,8 @@ impl Catalog {
     /// The parts that have all changes of a shard after a position, up to `time`. There is at least one.
     pub(crate) fn chain(&self, shard: u16, mut after: Position, time: u64) -> Result<Vec<Part>> {
         let log = self.log(shard);
-        let (mut chain, mut has_later) = (Vec::new(), false);
+        let mut chain = Vec::new();
+        let mut has_later = false;
         let mut parts = log[log.partition_point(|part| part.last < after)..].iter();
         while let Some(part) = parts.next() {
             has_later = part.after > after;

@@ -48,7 +48,8 @@ impl<'a> Pieces<'a> {
     /// Writes the last piece. The manifest is still missing.
     pub(crate) fn finish(mut self, position: Position, time: u64, slots: Slots) -> Result<Full> {
         self.flush()?;
-        let (attempt, time) = (self.attempt, time.max(position.time));
+        let attempt = self.attempt;
+        let time = time.max(position.time);
         Ok(Full { attempt, time, position, slots, pieces: self.written })
     }
 

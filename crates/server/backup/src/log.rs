@@ -71,7 +71,8 @@ impl Log {
         let mut needs_full = self.newest.is_some_and(|newest| newest.slots != slots);
         // After the clock has stepped back, all changes are later than `time`.
         let before_step = self.newest.map(|newest| newest.until).filter(|until| *until > time);
-        let (mut bytes, mut reads) = (Vec::new(), 0);
+        let mut bytes = Vec::new();
+        let mut reads = 0;
         // More changes of the last millisecond may follow.
         let cut = |part: Part| Part { until: time.min(part.last.time.saturating_sub(1)), ..part };
         loop {

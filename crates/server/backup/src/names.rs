@@ -136,7 +136,8 @@ impl Name {
     /// `None` for other objects.
     pub fn parse(name: &str) -> Option<Name> {
         let (shard, rest) = name.strip_prefix("shard-")?.split_once('/')?;
-        let (shard, (kind, rest)) = (shard.parse().ok()?, rest.split_once('/')?);
+        let shard = shard.parse().ok()?;
+        let (kind, rest) = rest.split_once('/')?;
         let numbers: Option<Vec<u64>> = rest.split(['_', '-']).map(|it| it.parse().ok()).collect();
         let at = |time, number| Position { time, number };
         let slots = |first: u64, last: u64| {
@@ -148,7 +149,8 @@ impl Name {
             ("log", &[after_time, after_number, time, number, until, first, last])
                 if is_time(until) =>
             {
-                let (after, slots) = (at(after_time, after_number), slots(first, last)?);
+                let after = at(after_time, after_number);
+                let slots = slots(first, last)?;
                 Name::Part(Part { shard, after, last: at(time, number), until, slots })
             }
             ("seal", &[time, fulls]) if is_time(time) => Name::Seal(Seal { time, fulls }),
@@ -159,7 +161,8 @@ impl Name {
             ("full", &[began, random, time, change_time, number, first, last, pieces])
                 if is_time(time) =>
             {
-                let (attempt, slots) = (Attempt { shard, began, random }, slots(first, last)?);
+                let attempt = Attempt { shard, began, random };
+                let slots = slots(first, last)?;
                 Name::Full(Full { attempt, time, position: at(change_time, number), slots, pieces })
             }
             _ => return None,

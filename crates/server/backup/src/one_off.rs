@@ -50,7 +50,8 @@ impl OneOff {
 impl Pieces<'_> {
     /// Writes the last piece and the manifest.
     pub fn complete(self, copied: Copied) -> Result<Full> {
-        let (archive, Copied { position, time, slots, settings }) = (self.archive, copied);
+        let archive = self.archive;
+        let Copied { position, time, slots, settings } = copied;
         let full = self.finish(position, time, slots)?;
         archive.put(&full.name(), settings.into_bytes()).map(|()| full)
     }

@@ -62,7 +62,8 @@ pub fn serve(
     mut replies: impl Write,
 ) -> io::Result<()> {
     while let Ok(verb) = receive(&mut requests) {
-        let (name, content) = (receive(&mut requests)?, receive(&mut requests)?);
+        let name = receive(&mut requests)?;
+        let content = receive(&mut requests)?;
         let name = String::from_utf8_lossy(&name);
         let answer = storage.as_ref().map_err(Error::clone).and_then(|storage| match &verb[..] {
             b"put" => storage.put(&name, content).map(|()| None),
@@ -92,7 +93,8 @@ fn send(to: &mut impl Write, fields: &[&[u8]]) -> io::Result<()> {
 }
 
 fn receive(from: &mut impl Read) -> io::Result<Vec<u8>> {
-    let (mut length, mut field) = ([0; 8], Vec::new());
+    let mut length = [0; 8];
+    let mut field = Vec::new();
     from.read_exact(&mut length)?;
     let length = u64::from_be_bytes(length);
     let is_whole = from.take(length).read_to_end(&mut field)? as u64 == length;
@@ -108,7 +110,8 @@ mod tests {
     fn objects_and_errors_pass_through_pipes() {
         let root = tempfile::tempdir().unwrap();
         let connect = |storage: Result<Directory>| {
-            let (requests, replies) = (io::pipe().unwrap(), io::pipe().unwrap());
+            let requests = io::pipe().unwrap();
+            let replies = io::pipe().unwrap();
             std::thread::spawn(move || serve(&storage, requests.0, replies.1));
             Piped::new(replies.0, requests.1)
         };

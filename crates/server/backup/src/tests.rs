@@ -104,7 +104,8 @@ impl Cluster {
         let time = self.now.get() + 5;
         for number in 1..=6 {
             let half = u16::from(number > 3);
-            let (position, batch_end) = (Position { time, number }, 3 + 3 * u64::from(half));
+            let position = Position { time, number };
+            let batch_end = 3 + 3 * u64::from(half);
             let entry =
                 Entry { position, batch_end, database: half, command: position.to_string().into() };
             self.changes.borrow_mut().push((if self.is_split.get() { 1 + half } else { 1 }, entry));
@@ -216,7 +217,8 @@ fn check_all_times(cluster: &Cluster, memory: &Memory) -> Vec<(u64, u64)> {
 
 /// Ten rounds with a split, an idle round and removals. A fault lasts until the end of its round.
 fn run(fault: Option<(usize, Fault)>) -> (Memory, Vec<(u64, u64)>) {
-    let (cluster, memory) = (Cluster::default(), Memory::default());
+    let cluster = Cluster::default();
+    let memory = Memory::default();
     memory.bucket().fault = fault;
     let mut reported = None;
     for round in 0..10 {
@@ -259,7 +261,8 @@ fn a_fault_at_any_call_loses_nothing() {
 }
 
 fn two_rounds() -> (Cluster, Memory) {
-    let (cluster, memory) = (Cluster::default(), Memory::default());
+    let cluster = Cluster::default();
+    let memory = Memory::default();
     for _ in 0..2 {
         cluster.write();
         cluster.back_up(&memory.archive()).unwrap();
@@ -270,7 +273,8 @@ fn two_rounds() -> (Cluster, Memory) {
 #[test]
 fn a_missing_or_corrupt_object_never_gives_wrong_data() {
     let (cluster, memory) = two_rounds();
-    let (objects, archive) = (memory.bucket().objects.clone(), memory.archive());
+    let objects = memory.bucket().objects.clone();
+    let archive = memory.archive();
     let expected = cluster.state(Position { time: 20, number: 0 });
     let mut refused = 0;
     for (name, bytes) in objects.iter().filter(|(name, _)| *name != "source") {
@@ -320,12 +324,14 @@ fn a_split_needs_the_log_of_the_new_shard_and_no_full_backup() {
 
 #[test]
 fn a_gap_after_a_split_ends_with_the_next_full_backups() {
-    let (cluster, memory) = (Cluster::default(), Memory::default());
+    let cluster = Cluster::default();
+    let memory = Memory::default();
     cluster.write();
     cluster.back_up(&memory.archive()).unwrap();
     cluster.is_split.set(true);
     cluster.write();
-    let (archive, parent) = (memory.archive(), Leader(&cluster, 1));
+    let archive = memory.archive();
+    let parent = Leader(&cluster, 1);
     assert!(Log::resume(&archive, 1).unwrap().ship(&archive, &parent).unwrap().needs_full);
     // Only the new shard loses changes.
     cluster.lost.set(Some(Position { time: 15, number: 5 }));
@@ -382,7 +388,8 @@ fn a_position_never_cuts_a_batch() {
 #[test]
 fn an_idle_shard_adds_one_object() {
     let (cluster, memory) = two_rounds();
-    let (archive, before) = (memory.archive(), memory.bucket().objects.len());
+    let archive = memory.archive();
+    let before = memory.bucket().objects.len();
     let mut log = Log::resume(&archive, 1).unwrap();
     for now in 21..30 {
         cluster.now.set(now);
@@ -394,7 +401,9 @@ fn an_idle_shard_adds_one_object() {
 
 #[test]
 fn a_history_is_never_guessed_and_never_pruned_by_another() {
-    let (root, old, new) = (Memory::default().archive(), Cluster::default(), Cluster::default());
+    let root = Memory::default().archive();
+    let old = Cluster::default();
+    let new = Cluster::default();
     old.write();
     old.back_up(&root.history("old")).unwrap();
     assert_eq!(root.select(None).unwrap().id, "old");

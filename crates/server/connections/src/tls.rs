@@ -146,7 +146,8 @@ impl<'a> Named<'a> {
     }
 
     fn problem(self, detail: impl Display) -> TlsProblem {
-        let (setting, path) = (self.setting, self.path.to_owned());
+        let setting = self.setting;
+        let path = self.path.to_owned();
         TlsProblem { setting, path, detail: detail.to_string() }
     }
 

@@ -90,7 +90,8 @@ impl ObjectStorage {
         name: &str,
         access: impl FnOnce(&Directory, &str) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (directory, name) = (directory.clone(), name.to_owned());
+        let directory = directory.clone();
+        let name = name.to_owned();
         self.wait(async {
             let done = tokio::task::spawn_blocking(move || access(&directory, &name)).await;
             done.map_err(|error| Error::Storage(error.to_string()))?
@@ -122,7 +123,8 @@ impl Storage for ObjectStorage {
         match &self.backend {
             Backend::Directory(it) => self.access(it, name, |it, name| it.put(name, bytes)),
             Backend::Bucket(store) => {
-                let (path, payload) = (Path::from(name), PutPayload::from(bytes));
+                let path = Path::from(name);
+                let payload = PutPayload::from(bytes);
                 self.run(|| store.put(&path, payload.clone()))?.map(drop).ok_or_else(no_bucket)
             }
         }

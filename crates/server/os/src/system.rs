@@ -23,7 +23,8 @@ pub(crate) fn kibibytes(path: &str, name: &str) -> u64 {
 /// The system's name, release and CPU, as `uname -srm` prints them.
 pub fn name() -> String {
     let file = |name| read(&format!("/proc/sys/kernel/{name}")).unwrap_or_default();
-    let (name, release) = (file("ostype"), file("osrelease"));
+    let name = file("ostype");
+    let release = file("osrelease");
     let name = if name.trim().is_empty() { std::env::consts::OS } else { name.trim() };
     let parts = [name, release.trim(), std::env::consts::ARCH];
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" ")

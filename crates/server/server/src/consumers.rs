@@ -152,7 +152,8 @@ fn read(
         Some(cluster) => cluster.shards.of(shard).lease().map(|it| Some(it.term)).ok_or(NOT_LED),
         None => Ok(None),
     };
-    let (before, page) = (term(query.shard)?, stream.read(query));
+    let before = term(query.shard)?;
+    let page = stream.read(query);
     // A follower may lack changes, or replace them by a snapshot.
     if term(query.shard)? != before {
         return Err(NOT_LED);

@@ -68,7 +68,9 @@ pub fn requests(bytes: &[u8]) -> usize {
 }
 
 fn whole(bytes: &[u8], limits: &Limits) -> (Vec<Words>, Outcome) {
-    let (mut decoder, mut found, mut used) = (Decoder::default(), Vec::new(), 0);
+    let mut decoder = Decoder::default();
+    let mut found = Vec::new();
+    let mut used = 0;
     loop {
         match decoder.decode(&bytes[used..], limits) {
             Ok(Decoded::Request(length)) => {
@@ -84,8 +86,11 @@ fn whole(bytes: &[u8], limits: &Limits) -> (Vec<Words>, Outcome) {
 
 /// The same for ever longer prefixes, with some requests decoded ahead.
 fn in_pieces(bytes: &[u8], mut piece: impl FnMut() -> usize, most: usize) -> (Vec<Words>, Outcome) {
-    let (mut decoder, mut ahead) = (Decoder::default(), Ahead::default());
-    let (mut found, mut used, mut shown) = (Vec::new(), 0, 0);
+    let mut decoder = Decoder::default();
+    let mut ahead = Ahead::default();
+    let mut found = Vec::new();
+    let mut used = 0;
+    let mut shown = 0;
     while shown < bytes.len() {
         shown = (shown + piece()).min(bytes.len());
         loop {

@@ -303,7 +303,8 @@ impl Jobs {
         session: &Session,
         reply: impl Future<Output = Vec<u8>> + Send + 'static,
     ) {
-        let (client, worker) = (session.client().id(), Arc::clone(worker));
+        let client = session.client().id();
+        let worker = Arc::clone(worker);
         tasks::begin(runtime, async move {
             let reply = reply.await;
             let done = JobDone { client, reply, depends: None, unfinished: None, may_retry: false };
@@ -330,8 +331,10 @@ impl Jobs {
 
 impl Recipient {
     pub fn new(worker: usize, session: &Session) -> Recipient {
-        let (client, protocol) = (session.client().id(), session.protocol());
-        let (sender, is_awaited) = (session.sender(), session.wants_reply());
+        let client = session.client().id();
+        let protocol = session.protocol();
+        let sender = session.sender();
+        let is_awaited = session.wants_reply();
         Recipient { worker, client, protocol, sender, is_awaited }
     }
 
@@ -342,7 +345,8 @@ impl Recipient {
         job: impl FnOnce(&Arc<Server>, &mut Reply<'_>) -> CommandResult,
         mut unfinished: Option<Unfinished>,
     ) {
-        let (mut bytes, mut may_retry) = (Vec::new(), false);
+        let mut bytes = Vec::new();
+        let mut may_retry = false;
         let mut reply = server
             .data
             .reply(&mut bytes, self.protocol, self.sender)

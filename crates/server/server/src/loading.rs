@@ -85,7 +85,8 @@ impl Loading {
     /// Gives clients the access that `current` returns. Returns true if the databases are incomplete from now on.
     pub fn restrict(&self, current: impl FnOnce() -> Access) -> bool {
         let mut access = self.access.lock();
-        let (old, new) = (*access, current());
+        let old = *access;
+        let new = current();
         let new = if self.is_withheld() { Access::None } else { new };
         *access = new;
         if old == new {

@@ -261,7 +261,8 @@ impl Started {
 #[expect(clippy::disallowed_methods, reason = "the time between signals is no part of the store")]
 fn watch_signals() -> io::Result<Arc<Started>> {
     let started = Arc::<Started>::default();
-    let (known, asked) = (Arc::clone(&started), Mutex::new(None::<(Instant, u64)>));
+    let known = Arc::clone(&started);
+    let asked = Mutex::new(None::<(Instant, u64)>);
     signals::watch(move |signal| {
         let server = known.server.get().map(Weak::upgrade);
         let ends = signal != Signal::Reload;

@@ -70,7 +70,8 @@ fn fill(
         keep_indexes_of(server, prefix)?;
     }
     // Only now, as a key with the prefix may have been renamed from any other.
-    let (snapshot, mut kept) = (server.data.snapshot().map_err(failed)?, 0);
+    let snapshot = server.data.snapshot().map_err(failed)?;
+    let mut kept = 0;
     let now = server.data.expiry_clock().running();
     for database in server.data.databases().all() {
         let keyspace = server.data.databases().keyspace(database);

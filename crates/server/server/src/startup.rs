@@ -252,7 +252,8 @@ fn start_transient(
     sources: &Sources,
     start: Start,
 ) -> Result<Running> {
-    let (source, mut file) = (config.replicaof.clone(), None);
+    let source = config.replicaof.clone();
+    let mut file = None;
     let mut running = launch(disk.storage(), config, sources, start, |server| {
         file = transient::prepare(server, disk);
         schedule::prepare(server);
@@ -454,8 +455,8 @@ pub(crate) fn start_private(config: Config, sources: &Sources) -> Result<Running
 
 fn start_indexing(server: &Arc<Server>) -> std::io::Result<[JoinHandle<()>; 2]> {
     let start = |name: &str, work: fn(&Server)| {
-        let (server, thread) =
-            (Arc::clone(server), std::thread::Builder::new().name(name.to_owned()));
+        let server = Arc::clone(server);
+        let thread = std::thread::Builder::new().name(name.to_owned());
         thread.stack_size(crate::scripting::STACK_SIZE).spawn(move || work(&server))
     };
     let indexing = start("aryavarth-index", |server| {
@@ -542,7 +543,8 @@ pub(crate) fn assemble(
             setting: problem.setting,
             detail: problem.to_string(),
         })?;
-        let (node, runtime) = (ClusterOptions::of(data_dir, &config, peer_tls)?, runtime()?);
+        let node = ClusterOptions::of(data_dir, &config, peer_tls)?;
+        let runtime = runtime()?;
         tls = tls.with_peers(node.tls.clone());
         tls.expiries().note_peers(&config);
         let opened = open_or_replace(&node, config.on_damage, options, start);

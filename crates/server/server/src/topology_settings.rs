@@ -38,7 +38,8 @@ pub(crate) fn replace(
 /// # Errors
 /// If it has another one, or the meta group has no leader.
 pub(crate) fn confirm(cluster: &Clustered, name: &str, value: String) -> CommandResult {
-    let (old, new) = (Some(value.clone()), Some(value));
+    let old = Some(value.clone());
+    let new = Some(value);
     let request = AdminRequest::SetSetting { name: name.to_owned(), old, new };
     cluster.node.get().ok_or(LOADING)?.request(request).map(drop).map_err(CommandError::of_node)
 }

@@ -378,7 +378,8 @@ impl Worker {
             self.connections.abandon(token);
             return 0;
         }
-        let (mut received, sender) = (0, connection.session.sender());
+        let mut received = 0;
+        let sender = connection.session.sender();
         let turn = || Turn::new(&self.server, self.number, sender, &self.cold_reads, &self.touched);
         let buffers = (&mut self.ahead, &mut self.fetches);
         if connection.input.is_empty() && connection.readable {
@@ -431,7 +432,8 @@ impl Worker {
     /// Counts the connection's bytes and memory, and adds it to the lists on which it belongs.
     fn after_serving(&mut self, token: usize, received: usize, now: Duration) {
         self.note_received(token, received, now);
-        let (server, connections) = (&self.server, &mut self.connections);
+        let server = &self.server;
+        let connections = &mut self.connections;
         connections.update_memory(token);
         let connection = &mut connections.slab[token];
         let mut limit = server.config.hot().query_buffer_limit();

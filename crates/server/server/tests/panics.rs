@@ -188,11 +188,13 @@ fn crashing_child() {
 #[test]
 #[ignore = "the process that the other tests start"]
 fn child() {
-    let (thread, directory) = (std::env::var(THREAD).unwrap(), std::env::var(DIRECTORY).unwrap());
+    let thread = std::env::var(THREAD).unwrap();
+    let directory = std::env::var(DIRECTORY).unwrap();
     let is_node = thread.contains("raft");
     let (config, sources) = settings(Path::new(&directory), is_node);
     if is_node {
-        let (shards, factor) = (Sharding::DEFAULT, ReplicationFactor::One);
+        let shards = Sharding::DEFAULT;
+        let factor = ReplicationFactor::One;
         let running = start_node(config.clone(), &sources, Start::Found { shards, factor });
         let running = running.unwrap();
         running.server().shutdown();

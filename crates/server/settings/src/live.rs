@@ -347,7 +347,8 @@ pub(super) fn amended(before: &Config, wanted: &[Wanted<'_>]) -> Result<Config, 
             Ok(()) => after.origins.note(target.changes(), Place::Client),
             Err(_) if target.keeps(before, value) => {}
             Err(refusal) => {
-                let (name, why) = (name.clone(), refusal.for_client());
+                let name = name.clone();
+                let why = refusal.for_client();
                 return Err(SetError::Failed { name, why });
             }
         }

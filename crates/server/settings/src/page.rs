@@ -163,7 +163,8 @@ pub fn commented_file() -> String {
             for line in wrapped(&format!("Allowed: {}{changes}.", setting.allowed())) {
                 write(&mut file, format_args!("# {line}\n"));
             }
-            let (name, default) = (setting.name, setting.default_literal());
+            let name = setting.name;
+            let default = setting.default_literal();
             write(&mut file, format_args!("#{name} = {default}\n"));
         }
     }

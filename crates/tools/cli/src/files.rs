@@ -387,7 +387,8 @@ impl Scratch {
     }
 
     fn remove_at_signal(&self) -> io::Result<()> {
-        let (path, has_new_parent) = (self.path.clone(), self.has_new_parent);
+        let path = self.path.clone();
+        let has_new_parent = self.has_new_parent;
         before_signal_ends(move || {
             // Other threads may still write to the directory.
             while fs::remove_dir_all(&path)

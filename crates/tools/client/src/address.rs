@@ -37,7 +37,8 @@ impl Address {
     }
 
     fn plain(host: &str, port: u16) -> Address {
-        let (user, password) = (None, None);
+        let user = None;
+        let password = None;
         Address { host: host.to_owned(), port, wants_tls: false, user, password, database: None }
     }
 }

@@ -41,7 +41,8 @@ pub fn hide_secrets(secrets_of: impl Fn(&[u8]) -> SecretValues) {
 }
 
 fn mask(words: &mut [Vec<u8>], secrets_of: impl Fn(&[u8]) -> SecretValues) {
-    let (mut secrets, mut lacks_value) = (SecretValues::None, false);
+    let mut secrets = SecretValues::None;
+    let mut lacks_value = false;
     for word in words.iter_mut().skip(1) {
         if std::mem::take(&mut lacks_value)
             || (secrets == SecretValues::All && !word.starts_with(b"--"))

@@ -134,7 +134,9 @@ impl Exit {
 pub fn table() -> String {
     let mut table = "Exit codes (and \"kind\" of errors with --json):\n".to_owned();
     for exit in Exit::ALL {
-        let (code, kind, meaning) = (exit.code(), exit.kind(), exit.meaning());
+        let code = exit.code();
+        let kind = exit.kind();
+        let meaning = exit.meaning();
         writeln!(table, "  {code:>2}  {kind:<15}  {meaning}").expect("a String takes all text");
     }
     table

@@ -61,7 +61,8 @@ impl Header {
     /// The name and the value of the mark.
     pub fn setting(self) -> (&'static str, String) {
         let lineage = if self.lineage == Lineage::Valkey { "valkey" } else { "redis" };
-        let (sequence, store) = (self.sequence.map_or(0, |it| it.0), self.store.unwrap_or(0));
+        let sequence = self.sequence.map_or(0, |it| it.0);
+        let store = self.store.unwrap_or(0);
         (MARK, format!("{lineage};{sequence};{store:016x};"))
     }
 }

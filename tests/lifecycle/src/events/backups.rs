@@ -61,7 +61,8 @@ pub fn by_hard_links(world: &mut World<'_>, lines: &[String]) -> Result {
 
 pub fn bgsave_to(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
-    let (backup, port) = (world.path("backup"), world.site.port());
+    let backup = world.path("backup");
+    let port = world.site.port();
     // A periodic save may be running.
     retry("BGSAVE TO", || call(port, &format!("BGSAVE TO {backup}")).map_err(Failure::transient))?;
     eventually("the backup", || Ok(info(port, "rdb_bgsave_in_progress")? == "0"))?;

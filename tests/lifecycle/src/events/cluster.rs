@@ -97,7 +97,8 @@ pub fn split(world: &mut World<'_>, lines: &[String]) -> Result {
     };
     let count = retry("the shards", shards)?;
     // The other keys have few slots, and no split would divide them.
-    let (keys, value) = (0..500, "x".repeat(1000));
+    let keys = 0..500;
+    let value = "x".repeat(1000);
     world.write(&Vec::from_iter(keys.clone().map(|key| format!("SET spread{key} {value}"))))?;
     let size = keys.len() * value.len() / count * 9 / 10;
     world.site.call_each(&format!("CONFIG SET shard-split-size {size}"))?;
@@ -114,7 +115,8 @@ fn await_rest(world: &mut World<'_>) -> Result {
     if world.configuration.has("topology=replicated") {
         return Ok(());
     }
-    let (mut last, mut since) = (None, Instant::now());
+    let mut last = None;
+    let mut since = Instant::now();
     eventually("leaders that stay", || {
         let now = Some(call(world.site.port(), "CLUSTER SLOTS")?);
         if now != last {

@@ -139,7 +139,8 @@ fn check_searches(site: &Site) -> Result {
 fn check_commands(site: &Site) -> Result {
     site.nodes.iter().try_for_each(|node| plant(node, "rpush"))?;
     for tag in TAGS {
-        let (add, push) = (format!("SADD {tag}undone-set 1"), format!("RPUSH {tag}undone 1"));
+        let add = format!("SADD {tag}undone-set 1");
+        let push = format!("RPUSH {tag}undone 1");
         let lines = [push.as_str(), "MULTI", &add, &push, "EXEC"].map(words);
         let replies = retry("commands that panic", || site.endpoint().connect()?.pipeline(&lines))?;
         for reply in [&replies[0], &replies[4]].map(text) {

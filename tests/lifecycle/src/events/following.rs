@@ -24,7 +24,8 @@ pub(super) fn await_online(source: &Server) -> Result {
 /// The connection is cut half way.
 pub fn follow(world: &mut World<'_>, lines: &[String]) -> Result {
     let peer = world.peer()?;
-    let (source, (before, after)) = (Endpoint::of(&peer), halves(lines));
+    let source = Endpoint::of(&peer);
+    let (before, after) = halves(lines);
     begin_following(world, &peer)?;
     world.write_to(&source, before)?;
     call(peer.port, "CLIENT KILL TYPE replica")?;
@@ -38,7 +39,8 @@ pub fn follow(world: &mut World<'_>, lines: &[String]) -> Result {
 pub fn follow_replica(world: &mut World<'_>, lines: &[String]) -> Result {
     let peer = world.peer()?;
     let middle = world.replica_of(peer.port)?;
-    let (source, (before, after)) = (Endpoint::of(&peer), halves(lines));
+    let source = Endpoint::of(&peer);
+    let (before, after) = halves(lines);
     world.write_to(&source, before)?;
     let offset = |port| info(port, "master_repl_offset").map(|it| it.parse().unwrap_or(0u64));
     let written = offset(peer.port)?;
@@ -70,7 +72,8 @@ pub fn follow_dying_source(world: &mut World<'_>, lines: &[String]) -> Result {
 /// The server may refuse the command or accept it, but must keep its data.
 pub fn follow_itself(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
-    let (leader, nodes) = (world.site.leader()?, &world.site.nodes);
+    let leader = world.site.leader()?;
+    let nodes = &world.site.nodes;
     let asked = &nodes[(leader + 1) % nodes.len()];
     let command = format!("REPLICAOF 127.0.0.1 {}", nodes[leader].port);
     if Client::connect(asked.port)?.attempt(&command)?.is_ok() {
@@ -82,7 +85,8 @@ pub fn follow_itself(world: &mut World<'_>, lines: &[String]) -> Result {
 /// A single server without `replicaof` in its settings starts as a primary. A cluster goes on.
 pub fn restart_while_following(world: &mut World<'_>, lines: &[String]) -> Result {
     let peer = world.peer()?;
-    let (source, (before, after)) = (Endpoint::of(&peer), halves(lines));
+    let source = Endpoint::of(&peer);
+    let (before, after) = halves(lines);
     begin_following(world, &peer)?;
     world.write_to(&source, before)?;
     world.await_replica(&source, &world.site.endpoint())?;
@@ -111,7 +115,8 @@ pub fn be_followed(world: &mut World<'_>, lines: &[String]) -> Result {
 
 /// Our leader, or our only server, is killed. The Redis that follows must need no second snapshot.
 pub fn be_resumed(world: &mut World<'_>, lines: &[String]) -> Result {
-    let (leader, nodes) = (world.site.leader()?, &world.site.nodes);
+    let leader = world.site.leader()?;
+    let nodes = &world.site.nodes;
     let replica = world.replica_of(nodes[(leader + 1) % nodes.len()].port)?;
     let snapshots = || replica.log().matches("Finished with success").count();
     eventually("the first snapshot", || Ok(snapshots() == 1))?;

@@ -91,7 +91,8 @@ pub fn put_back(world: &mut World<'_>, lines: &[String]) -> Result {
 /// writes then get their sequences.
 pub fn outlast_log(world: &mut World<'_>, lines: &[String]) -> Result {
     stop_with_files(world)?;
-    let (kept, dir) = (PathBuf::from(world.path("log")), world.site.nodes[0].dir.clone());
+    let kept = PathBuf::from(world.path("log"));
+    let dir = world.site.nodes[0].dir.clone();
     copy(&dir, &kept)?;
     world.site.start()?;
     let endpoint = world.site.endpoint();

@@ -18,7 +18,8 @@ const WRITERS: [&str; 4] = ["{a}first", "{a}second", "{b}third", "{c}fourth"];
 pub fn kill_during_writes(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     world.write(&WRITERS.map(|name| format!("UNLINK {name}-list {name}-count")))?;
-    let (port, total) = (world.site.port(), AtomicUsize::new(0));
+    let port = world.site.port();
+    let total = AtomicUsize::new(0);
     let acknowledged = std::thread::scope(|scope| {
         let writers = WRITERS.map(|name| scope.spawn(|| write_until_failure(port, name, &total)));
         let waited = eventually("acknowledged writes", || {

@@ -63,7 +63,8 @@ pub fn fit_limit(world: &mut World<'_>, lines: &[String]) -> Result {
 pub fn exceed_limit(world: &mut World<'_>, lines: &[String]) -> Result {
     const FILLERS: usize = 3000;
     world.write(lines)?;
-    let (endpoint, policy) = (world.site.endpoint(), world.configuration.choice("maxmemory"));
+    let endpoint = world.site.endpoint();
+    let policy = world.configuration.choice("maxmemory");
     let mut wanted = world.wanted()?;
     // The first fillers live longest, so their age must not decide.
     let filler = |at: usize| format!("{}filler{at}", TAGS[at % 3]);

@@ -107,7 +107,8 @@ pub fn save(world: &mut World<'_>, lines: &[String]) -> Result {
 /// An operator undoes a mistake with an earlier copy of our `dump.rdb`.
 pub fn put_back_rdb(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
-    let (port, dir) = (world.site.port(), world.site.nodes[0].dir.clone());
+    let port = world.site.port();
+    let dir = world.site.nodes[0].dir.clone();
     // A periodic save may be running.
     retry("SAVE", || call(port, "SAVE").map_err(Failure::transient))?;
     let backup = fs::read(dir.join("dump.rdb"))?;

@@ -220,8 +220,8 @@ impl Author {
         let replicas: Vec<&str> = SERVERS.into_iter().filter(|it| *it != primary).collect();
         let replica = self.pick(&replicas);
         if self.random.bool() {
-            let (server, command) =
-                (self.pick(&SERVERS), self.pick(&["SAVE", "BGSAVE", "BGREWRITEAOF"]));
+            let server = self.pick(&SERVERS);
+            let command = self.pick(&["SAVE", "BGSAVE", "BGREWRITEAOF"]);
             self.call(server, command);
             self.write(primary);
         }
@@ -244,7 +244,8 @@ impl Author {
                 self.add(&format!("start {primary}"));
             }
             choice => {
-                let (new, other) = (replicas[0], replicas[1]);
+                let new = replicas[0];
+                let other = replicas[1];
                 let is_lost = choice > 5;
                 if is_lost {
                     self.lose_primary(primary, replica);

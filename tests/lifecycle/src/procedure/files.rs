@@ -45,7 +45,8 @@ impl Tree {
             if !is_wanted(&entry.file_name().to_string_lossy()) {
                 continue;
             }
-            let (path, mut hasher) = (entry.path(), DefaultHasher::new());
+            let path = entry.path();
+            let mut hasher = DefaultHasher::new();
             if path.is_dir() {
                 tree.0.append(&mut Tree::read(&path)?.0);
             } else if !path.ends_with(LOCK) {

@@ -51,12 +51,14 @@ fn primary(sentinel: u16) -> Result<u16> {
 
 /// Whether the server at `port` follows the primary, and the Sentinel has its present state.
 fn knows_replica(sentinel: u16, port: u16) -> Result<bool> {
-    let (primary, replicas) = (primary(sentinel)?, call(sentinel, "SENTINEL REPLICAS main")?);
+    let primary = primary(sentinel)?;
+    let replicas = call(sentinel, "SENTINEL REPLICAS main")?;
     let mut replicas = replicas.elements().iter();
     let Some(view) = replicas.find(|it| text(it.field("port")) == port.to_string()) else {
         return Ok(false);
     };
-    let (server, primary) = (info_sections(port, "server replication")?, primary.to_string());
+    let server = info_sections(port, "server replication")?;
+    let primary = primary.to_string();
     let is_current = |seen, field| server.get(field) == Some(&text(view.field(seen))[..]);
     // The messages of the Sentinel keep moving the offset of a linked replica.
     let is_linked = server.get("master_link_status") == Some("up");

@@ -117,7 +117,8 @@ impl Side {
         let instance = &self.instances[name];
         let settings = call(instance.server.port, "CONFIG GET dir dbfilename save append*")?;
         let get = |name| settings.field(name).text().unwrap_or_default().to_owned();
-        let (dir, appends) = (PathBuf::from(get("dir")), get("appendonly") == "yes");
+        let dir = PathBuf::from(get("dir"));
+        let appends = get("appendonly") == "yes";
         let append_only = ["appenddirname", "appendfilename"].map(|name| dir.join(get(name)));
         let is_given = |name| instance.given_settings().any(|it| it == name);
         Ok(Place {
@@ -276,12 +277,14 @@ impl Side {
     fn call(&self, name: &str, words: &[String]) -> Result<Outcome> {
         let instance = &self.instances[name];
         let before = Tree::read_files_of_redis(instance.dir())?;
-        let (mut client, mut replies) = (Client::connect(instance.server.port)?, Vec::new());
+        let mut client = Client::connect(instance.server.port)?;
+        let mut replies = Vec::new();
         for command in words.split(|word| word == ";") {
             let command: Words = command.iter().map(|word| self.expand(word).into()).collect();
             match client.exchange(&command)? {
                 Value::Error(error) => {
-                    let (code, message) = (error.code().to_owned(), error.to_string());
+                    let code = error.code().to_owned();
+                    let message = error.to_string();
                     let files = [before, Tree::read_files_of_redis(instance.dir())?];
                     let refusal = Refusal { code, message, subjects: Vec::new(), files };
                     return Ok(Outcome::Refused(refusal));

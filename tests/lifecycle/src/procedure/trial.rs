@@ -36,7 +36,8 @@ pub struct Trial {
 
 impl Trial {
     pub fn new(programs: &Programs, configuration: &Configuration, root: &Path) -> Result<Trial> {
-        let (redis, ours) = (redis(programs, configuration), programs.ours.canonicalize()?);
+        let redis = redis(programs, configuration);
+        let ours = programs.ours.canonicalize()?;
         Ok(Trial {
             redis: Side::new(&root.join("redis"), redis.clone(), redis.clone())?,
             ours: Side::new(&root.join("ours"), ours.join("aryavarth-server"), redis)?,
@@ -78,7 +79,8 @@ impl Trial {
     }
 
     fn write(&mut self, name: &str, lines: &[String]) -> Result {
-        let (model, number) = (self.redis.server(name).port, self.writes.len() + 1);
+        let model = self.redis.server(name).port;
+        let number = self.writes.len() + 1;
         let lines = [lines, &history(model)?.commands_to_add(number)].concat();
         self.writes.push(write_to_both(&Endpoint::of(self.ours.server(name)), model, &lines)?);
         if history(model)?.0.last() != Some(&number) {
@@ -134,7 +136,8 @@ impl Trial {
 
     /// Enters a step that both sides have taken into the ledger.
     fn note(&mut self, action: &Action) -> Result {
-        let (redis, ledger) = (&self.redis, &mut self.ledger);
+        let redis = &self.redis;
+        let ledger = &mut self.ledger;
         match action {
             Action::Start(name, Program::Tested | Program::Redis, _) => {
                 self.allowances.insert(name.clone(), ledger.allowance(&redis.place(name)?));
@@ -162,9 +165,11 @@ impl Trial {
         aryavarth_testkit::check_processes();
         self.redis.await_quiet().map_err(|it| it.during("the side of Redis"))?;
         self.ours.await_quiet().map_err(|it| it.during("our side"))?;
-        let (mut primaries, mut replicas) = (Vec::new(), Vec::new());
+        let mut primaries = Vec::new();
+        let mut replicas = Vec::new();
         for name in self.redis.comparable()? {
-            let (wanted, found) = (self.redis.primary_of(&name)?, self.ours.primary_of(&name)?);
+            let wanted = self.redis.primary_of(&name)?;
+            let found = self.ours.primary_of(&name)?;
             if wanted != found {
                 return fault(format!("{name} follows {found:?}, but with Redis {wanted:?}"));
             }
@@ -191,7 +196,8 @@ impl Trial {
 
     /// Returns the writes that only our server has.
     fn compare(&mut self, name: &str) -> Result<Vec<usize>> {
-        let (model, server) = (self.redis.server(name), self.ours.server(name));
+        let model = self.redis.server(name);
+        let server = self.ours.server(name);
         let (wanted, found) = match (Served::read(model.port)?, Served::read(server.port)?) {
             (Served::Data(wanted), Served::Data(found)) => (wanted, found),
             (wanted, found) if wanted == found => return Ok(Vec::new()),
@@ -212,7 +218,8 @@ impl Trial {
     fn compare_data(&self) -> Result {
         let others = self.begun.elapsed() + CLOCK_LEAD;
         for name in self.redis.comparable()? {
-            let (model, server) = (self.redis.server(&name), self.ours.server(&name));
+            let model = self.redis.server(&name);
+            let server = self.ours.server(&name);
             let served = Served::read(model.port)?;
             if matches!(served, Served::Data(_)) && served == Served::read(server.port)? {
                 let wanted = Contents::read(&Endpoint::of(model), &Contents::default())?;

@@ -242,7 +242,8 @@ mod tests {
     use super::*;
 
     fn place(dir: &Path, dbfilename: &str) -> Place {
-        let (dir, dbfilename) = (dir.to_owned(), dbfilename.to_owned());
+        let dir = dir.to_owned();
+        let dbfilename = dbfilename.to_owned();
         Place { dir, dbfilename, append_only: Vec::new(), keeps_nothing: false }
     }
 
@@ -256,7 +257,8 @@ mod tests {
     /// Each RDB file has the write 7.
     fn allows(ledger: &mut Ledger, place: &Place, redis: &[usize], ours: &[usize]) -> bool {
         ledger.forget_overwritten();
-        let (redis, ours) = (History(redis.to_vec()), History(ours.to_vec()));
+        let redis = History(redis.to_vec());
+        let ours = History(ours.to_vec());
         ledger.allowance(place).judge(&redis, &ours, |_| Ok(History(vec![7]))).is_ok()
     }
 
@@ -321,7 +323,8 @@ mod tests {
         running.note_touched(&own.rdb_file());
         running.note_served(&own, &History(vec![1, 2, 3]));
         assert!(allows(&mut running, &own, &[], &[1, 2, 3]));
-        let (mut copied, copy) = (ledger(&own), place("b".as_ref(), "dump.rdb"));
+        let mut copied = ledger(&own);
+        let copy = place("b".as_ref(), "dump.rdb");
         copied.note_touched(&own.rdb_file());
         copied.note_copy(&own.dir, &copy.dir);
         assert!(allows(&mut copied, &copy, &[], &[1, 2, 3]));

@@ -51,7 +51,8 @@ impl BackgroundWork {
         let Some(random) = &mut self.random else { return };
         for machine in cluster.machines.values() {
             let Some(process) = machine.process() else { continue };
-            let (compacts, writes) = (random.chance(COMPACTION), random.chance(CHECKPOINT));
+            let compacts = random.chance(COMPACTION);
+            let writes = random.chance(CHECKPOINT);
             if random.chance(LIMIT) {
                 process.running.server.limit_data(Some(random.below(EXCESS)));
             } else if random.chance(NO_LIMIT) {

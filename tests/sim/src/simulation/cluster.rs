@@ -118,7 +118,8 @@ impl Cluster {
 
     /// Adds a machine with an empty disk. It is off.
     pub fn add_machine(&mut self, machine: MachineId) {
-        let (environment, random) = (self.environment.clone(), self.random.fork());
+        let environment = self.environment.clone();
+        let random = self.random.fork();
         self.machines.insert(machine, Machine::new(machine, self.today, environment, random));
         self.note_clocks();
     }

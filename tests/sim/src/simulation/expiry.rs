@@ -92,7 +92,8 @@ pub fn commands(key: &[u8], request: Request, terms: Terms) -> Vec<Command> {
         Request::Remove => vec![command(&[b"DEL", key])],
         _ => vec![command(&[b"GET", key])],
     };
-    let (begin, end) = (command(&[b"MULTI"]), command(&[b"EXEC"]));
+    let begin = command(&[b"MULTI"]);
+    let end = command(&[b"EXEC"]);
     let until = command(&[b"PEXPIRETIME", key]);
     [vec![begin], inner, vec![until, end]].concat()
 }
@@ -207,7 +208,8 @@ impl Deadlines {
                 ));
             }
             let Some(begun) = from else { continue };
-            let (request, key) = (Request::Expire(value), call.key.clone());
+            let request = Request::Expire(value);
+            let key = call.key.clone();
             given.entry(value).or_insert(Call {
                 client: call.client,
                 key,

@@ -150,7 +150,8 @@ pub(super) async fn agree(cluster: &Cluster) -> Result<(), String> {
             if machine.group(shard).is_none() {
                 continue;
             }
-            let (machine, records) = (machine.id, here.remove(&shard).unwrap_or_default());
+            let machine = machine.id;
+            let records = here.remove(&shard).unwrap_or_default();
             let (id, known) = all.entry(shard).or_insert_with(|| (machine, records.clone()));
             if *known != records {
                 let differs = known
@@ -196,7 +197,8 @@ fn lagging(cluster: &Cluster) -> Result<Option<String>, String> {
 fn element_without_root(cluster: &Cluster) -> Result<Option<String>, String> {
     for machine in cluster.machines.values() {
         if let Some(element) = machine.element_without_root()? {
-            let (id, element) = (machine.id, element.escape_ascii());
+            let id = machine.id;
+            let element = element.escape_ascii();
             return Ok(Some(format!("machine {id} has the element {element} without a root")));
         }
     }

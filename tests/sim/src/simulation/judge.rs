@@ -87,7 +87,8 @@ impl Judge<'_> {
         reads: Vec<Command>,
     ) -> Result<Vec<Reply>, String> {
         let commands = in_one_transaction(reads);
-        let (deadline, mut last) = (Instant::now() + self.cluster.elections(), None);
+        let deadline = Instant::now() + self.cluster.elections();
+        let mut last = None;
         while Instant::now() < deadline {
             if let Some(mut connection) = self.connect_to_leader(shard) {
                 let asking = connection.decide(Request::Read, &commands);

@@ -89,7 +89,8 @@ pub struct Environment {
 impl Environment {
     /// `random` decides the faults of the network.
     pub fn new(events: Events, random: Random, sharding: Sharding, settings: Settings) -> Self {
-        let (trace, node_locations) = (Trace::new(events), NodeLocations::default());
+        let trace = Trace::new(events);
+        let node_locations = NodeLocations::default();
         let faulty_network = FaultyNetwork::new(random, trace.clone(), node_locations.clone());
         Environment {
             raft_checker: RaftChecker::new(trace.clone(), sharding.most()),
@@ -363,7 +364,8 @@ impl Machine {
     pub fn is_corrupt(&self) -> bool {
         let Some(process) = self.process() else { return true };
         let look = || -> aryavarth::Result<bool> {
-            let (mut scrub, mut is_corrupt) = (process.store.begin_scrub()?, false);
+            let mut scrub = process.store.begin_scrub()?;
+            let mut is_corrupt = false;
             while scrub.left() > 0 {
                 process.store.scrub(&mut scrub, AT_ONCE, |place| {
                     let is_quarantined =
@@ -522,7 +524,8 @@ impl Machine {
         match ended.flatten() {
             Ok(server) => {
                 let Starting { host, alive, task: _ } = starting;
-                let (store, server) = (server.store().clone(), Arc::new(server));
+                let store = server.store().clone();
+                let server = Arc::new(server);
                 let running = Running { host, server };
                 self.life = Life::Runs(Process { running, store, alive });
                 Ok(())

@@ -173,7 +173,8 @@ fn simulate(
     let mut world = runtime.block_on(async { create() });
     let judged = caught(|| runtime.block_on(live(&mut world))).flatten();
     let ended = caught(|| drop(runtime));
-    let (trace, checker) = (world.cluster.trace.clone(), &world.cluster.environment.raft_checker);
+    let trace = world.cluster.trace.clone();
+    let checker = &world.cluster.environment.raft_checker;
     let (count, hash) = trace.sum();
     let mut outcome = Outcome {
         seed,

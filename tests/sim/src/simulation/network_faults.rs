@@ -80,7 +80,9 @@ struct State {
 impl FaultyNetwork {
     /// The air with these random numbers.
     pub fn new(random: Random, trace: Trace, node_locations: NodeLocations) -> FaultyNetwork {
-        let (quality, faults, last) = (NetworkQuality::fair(), BTreeMap::new(), BTreeMap::new());
+        let quality = NetworkQuality::fair();
+        let faults = BTreeMap::new();
+        let last = BTreeMap::new();
         FaultyNetwork(
             Arc::new(Mutex::new(State { random, quality, faults, node_locations, last })),
             trace,

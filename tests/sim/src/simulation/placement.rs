@@ -38,12 +38,14 @@ impl Cluster {
             let known: Vec<_> = topology.nodes().map(|node| (node.id, node.state)).collect();
             return Some(format!("the nodes are {known:?}, and not {members:?}"));
         }
-        let (shards, widest) = (topology.shards(), wanted_width(&topology));
+        let shards = topology.shards();
+        let widest = wanted_width(&topology);
         if shards.shards().any(|shard| shards.width(shard) > widest) {
             return Some(format!("{} nodes have the shards {shards:?}", active.len()));
         }
         for (shard, group) in topology.groups() {
-            let (kept, lost) = (&group.voters & &active, &group.voters & &gone);
+            let kept = &group.voters & &active;
+            let lost = &group.voters & &gone;
             let factor = topology.factor_of(shard);
             let size = group_size(factor, active.len(), kept.len(), lost.len());
             let is_whole = group.voters.len() == size && group.running.is_none();

@@ -259,7 +259,8 @@ impl Client {
             let machine = hint.or_else(|| self.directory.any(&mut self.random))?;
             let begun = self.trace.now();
             let answer = self.send(machine, std::slice::from_ref(&words), action.wait()).await;
-            let (end, client) = (self.trace.now(), self.number);
+            let end = self.trace.now();
+            let client = self.number;
             self.trace
                 .note(format_args!("c{client} m{machine} queue {shard} {action:?}: {answer:?}"));
             match (answer, action) {

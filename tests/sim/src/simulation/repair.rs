@@ -107,7 +107,8 @@ fn harm(cluster: &mut Cluster, replicas: &[MachineId]) -> Result<(), String> {
     cluster.harm = Harm::Forgery;
     let odd = *cluster.random.pick(replicas);
     let process = cluster.machines[&odd].process().ok_or("a replica is down")?;
-    let (old, new) = (value(ITEMS_OF_BLOCK - 1), "?".repeat(VALUE_LENGTH));
+    let old = value(ITEMS_OF_BLOCK - 1);
+    let new = "?".repeat(VALUE_LENGTH);
     let forged = process.running.host.enter(|| forge(&process.store, &old, Some(&new)));
     forged.map_err(|error| error.to_string())?;
     cluster.trace.note(format_args!("m{odd} has a forged value"));

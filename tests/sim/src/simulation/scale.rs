@@ -85,7 +85,8 @@ impl World {
     }
 
     async fn grow_to(&mut self, nodes: u64) -> Result<Phase, String> {
-        let (begun, first) = (Instant::now(), self.cluster.members.len() as u64 + 1);
+        let begun = Instant::now();
+        let first = self.cluster.members.len() as u64 + 1;
         let new: Vec<MachineId> = (first..=nodes).map(MachineId).collect();
         self.cluster.members.extend(&new);
         self.supervisor.join(&mut self.cluster, &new).await?;
@@ -94,7 +95,8 @@ impl World {
 
     /// The zone of the founder is lost for good.
     async fn lose_zone(&mut self) -> Result<Phase, String> {
-        let (cluster, begun) = (&mut self.cluster, Instant::now());
+        let cluster = &mut self.cluster;
+        let begun = Instant::now();
         for id in cluster.members.clone().into_iter().filter(|id| id.0 % ZONES == 1) {
             cluster.crash(id, CrashPlan::LoseUnsynced).await;
             cluster.members.remove(&id);
@@ -106,7 +108,8 @@ impl World {
 
     /// The oldest nodes are removed, all at once.
     async fn shrink(&mut self) -> Result<Phase, String> {
-        let (cluster, begun) = (&mut self.cluster, Instant::now());
+        let cluster = &mut self.cluster;
+        let begun = Instant::now();
         while cluster.members.len() > LAST_NODES
             && let Some(id) = cluster.members.pop_first()
         {
@@ -124,7 +127,8 @@ impl World {
     }
 
     async fn await_rest(&mut self, begun: Instant) -> Result<Phase, String> {
-        let (mut last, mut since) = (None, Instant::now());
+        let mut last = None;
+        let mut since = Instant::now();
         while begun.elapsed() < PHASE_TIMEOUT {
             self.cluster.sleep(INTERVAL).await?;
             self.cluster.let_time_pass(INTERVAL);
@@ -154,8 +158,10 @@ async fn remove(cluster: &Cluster, node: NodeId) -> Result<(), String> {
 /// The figures of a cluster, if all shards are where they should be.
 fn placed(cluster: &Cluster, took: Duration) -> Option<Phase> {
     let topology = cluster.directory.newest().filter(|_| cluster.unfinished().is_none())?;
-    let (map, wanted) = (topology.shards(), wanted(&topology));
-    let (mut held, mut led) = (BTreeMap::new(), BTreeMap::new());
+    let map = topology.shards();
+    let wanted = wanted(&topology);
+    let mut held = BTreeMap::new();
+    let mut led = BTreeMap::new();
     for (shard, group) in topology.groups() {
         let width = map.width(shard);
         if group.voters != wanted[&shard] {
@@ -170,6 +176,7 @@ fn placed(cluster: &Cluster, took: Duration) -> Option<Phase> {
         let most = ranges.values().copied().max().unwrap_or(0);
         f64::from(most) * nodes as f64 / f64::from(ranges.values().sum::<u16>())
     };
-    let (shards, epoch) = (map.count(), topology.epoch().0);
+    let shards = map.count();
+    let epoch = topology.epoch().0;
     Some(Phase { nodes, shards, took, epoch, held: ratio(held), led: ratio(led) })
 }

@@ -139,7 +139,8 @@ impl ScriptedCluster {
 
     /// Calls a machine's server; `None` if it does not run.
     pub fn inspect<T>(&self, id: MachineId, look: impl FnOnce(&SimServer) -> T) -> Option<T> {
-        let (_entered, running) = (self.runtime.enter(), &self.process(id).ok()?.running);
+        let _entered = self.runtime.enter();
+        let running = &self.process(id).ok()?.running;
         Some(running.host.enter(|| look(&running.server)))
     }
 
@@ -165,7 +166,8 @@ impl ScriptedCluster {
             FIRST => Start::Found { shards: self.environment.sharding, factor: self.factor },
             _ => Start::Join { member: address(contact).to_string() },
         };
-        let (environment, random) = (self.environment.clone(), &mut self.random);
+        let environment = self.environment.clone();
+        let random = &mut self.random;
         let now = self.clocks.right.wall_clock();
         let new = || {
             let machine = Machine::new(id, now, environment, random.fork());

@@ -79,11 +79,13 @@ impl Action {
             Action::CreateGroup => command(&[b"XGROUP", b"CREATE", key, b"g", b"0", b"MKSTREAM"]),
             Action::Add { number, id } => {
                 let id = id.map_or_else(|| b"*".to_vec(), encode_id);
-                let (number, text) = (number.to_string(), [b'x'; TEXT_LENGTH]);
+                let number = number.to_string();
+                let text = [b'x'; TEXT_LENGTH];
                 command(&[b"XADD", key, &id, b"number", number.as_bytes(), b"text", &text])
             }
             Action::Read { count, wait } => {
-                let (count, wait) = (count.to_string(), wait.as_millis().to_string());
+                let count = count.to_string();
+                let wait = wait.as_millis().to_string();
                 let options: [&[u8]; 4] = [b"COUNT", count.as_bytes(), b"BLOCK", wait.as_bytes()];
                 read_group(&consumer, &options, key, b">")
             }
@@ -225,7 +227,8 @@ impl Client {
         shard: ShardId,
         mut hint: Option<MachineId>,
     ) -> Option<MachineId> {
-        let (number, random) = (self.streams.new_number(), &mut self.random);
+        let number = self.streams.new_number();
+        let random = &mut self.random;
         let action = self.streams.with(shard, |stream| {
             let action = Action::any(stream, number, random);
             if let Action::Trim(id) = action {
@@ -238,7 +241,8 @@ impl Client {
             let machine = hint.or_else(|| self.directory.any(&mut self.random))?;
             let begun = self.trace.now();
             let answer = self.send(machine, &commands, action.wait()).await;
-            let (end, client) = (self.trace.now(), self.number);
+            let end = self.trace.now();
+            let client = self.number;
             self.trace
                 .note(format_args!("c{client} m{machine} stream {shard} {action:?}: {answer:?}"));
             match answer {

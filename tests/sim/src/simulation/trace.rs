@@ -62,7 +62,8 @@ impl fmt::Write for Fnv {
 impl Trace {
     /// An empty one, from now on.
     pub fn new(events: Events) -> Trace {
-        let (begun, hash) = (Instant::now(), Fnv::default());
+        let begun = Instant::now();
+        let hash = Fnv::default();
         Trace(Arc::new(Mutex::new(State { events, begun, count: 0, hash, violation: None })))
     }
 

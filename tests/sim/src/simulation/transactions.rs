@@ -83,7 +83,8 @@ impl Transactions {
     pub async fn run(self, mut client: Client) {
         let shards: Vec<ShardId> = client.habits.shards.shards().collect();
         while !client.stop.load(Ordering::SeqCst) {
-            let (shard, mut hint) = (*client.random.pick(&shards), None);
+            let shard = *client.random.pick(&shards);
+            let mut hint = None;
             for _ in 0..ATTEMPTS {
                 sleep(client.random.millis(1..=80)).await;
                 if let Some(machine) = hint.or_else(|| client.directory.any(&mut client.random)) {
@@ -94,7 +95,8 @@ impl Transactions {
     }
 
     fn new_steps(&self, client: &mut Client, shard: ShardId) -> Vec<Step> {
-        let (tag, mut state) = (tag_of(client.habits.shards, shard), self.state.lock());
+        let tag = tag_of(client.habits.shards, shard);
+        let mut state = self.state.lock();
         let steps = (0..2 + client.random.below(4)).map(|_| {
             let number = state.newest_value / VALUES_OF_LIST + client.random.below(LISTS);
             let key = format!("{{{tag}}}list{number}");
@@ -117,7 +119,8 @@ impl Transactions {
     ) -> Option<MachineId> {
         let mut connection = client.connection(machine).ok()?;
         let forms = [Form::Multi, Form::Script, Form::Watched(client.random.millis(0..=100))];
-        let (form, begun) = (*client.random.pick(&forms), client.trace.now());
+        let form = *client.random.pick(&forms);
+        let begun = client.trace.now();
         let mut steps = self.new_steps(client, shard);
         let sent = timeout(client.random.millis(TIMEOUT), send(&mut connection, form, &mut steps));
         let answer = sent.await.unwrap_or(Err(Refused::Unknown));

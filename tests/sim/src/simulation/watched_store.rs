@@ -73,7 +73,8 @@ impl simulation::Watcher for LogWatcher {
     ) -> std::result::Result<Arc<dyn NodeStore>, String> {
         self.node_locations.note(self.machine, node)?;
         self.report(node, store)?;
-        let (raft_checker, alive) = (self.raft_checker.clone(), Arc::clone(&self.alive));
+        let raft_checker = self.raft_checker.clone();
+        let alive = Arc::clone(&self.alive);
         self.copy_checker.started(node);
         let watch = Watch { node, raft_checker, copy_checker: self.copy_checker.clone(), alive };
         Ok(Arc::new(WatchedStore { store: store.clone(), watch }))

@@ -104,7 +104,8 @@ fn lose_nodes_of_a_growing_cluster(seed: u64) {
     let left: Vec<u64> = all.iter().copied().filter(|it| !lost.contains(it)).collect();
     eprintln!("seed {seed}: {lost:?} are lost\n{}", session.perform("!table"));
     let words = |side: &[u64]| side.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
-    let (apart, through) = (random.below(2) * random.below(4000), left[left.len() - 1]);
+    let apart = random.below(2) * random.below(4000);
+    let through = left[left.len() - 1];
     perform(&mut session, &format!("!cut {} | {}; !sleep {apart}ms", words(&lost), words(&left)));
     lost.iter().for_each(|machine| perform(&mut session, &format!("!crash {machine}")));
     perform(&mut session, &format!("!repair; @{through}"));

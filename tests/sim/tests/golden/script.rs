@@ -58,7 +58,8 @@ impl Session {
             factor: ReplicationFactor::Three,
             routing: Routing::Redirect,
         };
-        let (current, code) = ("1".to_owned(), String::new());
+        let current = "1".to_owned();
+        let code = String::new();
         Session {
             plan,
             cluster: None,
@@ -278,7 +279,8 @@ impl Session {
     }
 
     fn recover(&mut self, code: Option<String>) -> String {
-        let (of, is_confirmed) = (self.machine(), code.is_some());
+        let of = self.machine();
+        let is_confirmed = code.is_some();
         match self.cluster().recover(of, code) {
             Ok(_) if is_confirmed => "OK\n".to_owned(),
             Ok(recovery) => {

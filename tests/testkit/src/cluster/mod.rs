@@ -177,7 +177,8 @@ impl TestCluster {
     fn add_site(&mut self) {
         let own_host = self.host.replacen(".0.", &format!(".{}.", self.sites.len() + 1), 1);
         let address = |host: &str| format!("{host}:{}", free_port(host));
-        let (client, peer) = (address(&self.host), address(&own_host));
+        let client = address(&self.host);
+        let peer = address(&own_host);
         self.sites.push(Site { client, peer, settings: Vec::new(), process: None });
     }
 

@@ -80,8 +80,9 @@ impl Lines {
                 let address = format!("{}:{PEER_PORT}", network.address(to));
                 let listener =
                     network.inside(&network.host(from), || TcpListener::bind(&address).unwrap());
-                let (kept, stop, outside) =
-                    (Arc::clone(&line), Arc::clone(&lines.stop), network.outside());
+                let kept = Arc::clone(&line);
+                let stop = Arc::clone(&lines.stop);
+                let outside = network.outside();
                 let serve = move || accept(&listener, &address, &outside, &kept, &stop);
                 lines.listeners.push(std::thread::spawn(serve));
                 lines.lines.insert((from, to), line);
@@ -180,9 +181,11 @@ impl Line {
 /// Carries what one sends to the other: one thread reads, and one writes when it is due.
 fn carry(from: TcpStream, to: TcpStream, line: &Arc<Line>, stop: &Arc<AtomicBool>) {
     let (pieces, due) = mpsc::sync_channel::<(Instant, Vec<u8>)>(64);
-    let (reading, stopped) = (Arc::clone(line), Arc::clone(stop));
+    let reading = Arc::clone(line);
+    let stopped = Arc::clone(stop);
     std::thread::spawn(move || read(from, &pieces, &reading, &stopped));
-    let (line, stop) = (Arc::clone(line), Arc::clone(stop));
+    let line = Arc::clone(line);
+    let stop = Arc::clone(stop);
     std::thread::spawn(move || write(to, &due, &line, &stop));
 }
 

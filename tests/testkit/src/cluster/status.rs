@@ -34,7 +34,8 @@ impl TestCluster {
 
     /// Waits until a node's status meets a condition. The wait goes on while the topology changes.
     pub fn await_status(&self, node: usize, what: &str, is: impl Fn(&serde_json::Value) -> bool) {
-        let (mut first_epoch, mut last_epoch) = (None, None);
+        let mut first_epoch = None;
+        let mut last_epoch = None;
         for _ in 0..MAX_ROUNDS {
             let found = poll(TIMEOUT, || {
                 let asked = Instant::now();

@@ -73,9 +73,11 @@ fn check_one(path: &Path, update: Update, run: impl Fn(&str) -> String) -> Optio
 }
 
 fn first_difference(expected: &str, actual: &str) -> String {
-    let (mut expected, mut actual) = (expected.lines(), actual.lines());
+    let mut expected = expected.lines();
+    let mut actual = actual.lines();
     for number in 1.. {
-        let (wanted, got) = (expected.next(), actual.next());
+        let wanted = expected.next();
+        let got = actual.next();
         if wanted != got {
             let [wanted, got] = [wanted, got].map(|line| line.unwrap_or("(the end)"));
             return format!("line {number}\n  expected: {wanted}\n  actual:   {got}");

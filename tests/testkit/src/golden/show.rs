@@ -51,7 +51,8 @@ fn map(replies: &[Reply], prefix: &str) -> String {
     let mut out = String::new();
     for (index, pair) in replies.chunks(2).enumerate() {
         let prefix = if index == 0 { "" } else { prefix };
-        let (key, value) = (nested(&pair[0], &inner), nested(&pair[1], &inner));
+        let key = nested(&pair[0], &inner);
+        let value = nested(&pair[1], &inner);
         out += &format!("{prefix}{:width$}# {} => {value}", index + 1, key.trim_end());
     }
     out

@@ -129,9 +129,12 @@ impl Display for Answered {
 
 impl Search {
     pub fn new<Key>(calls: &[&Call<Key>]) -> Search {
-        let (mut answered, mut unknown) = (Vec::new(), Vec::new());
+        let mut answered = Vec::new();
+        let mut unknown = Vec::new();
         for call in calls {
-            let (client, request, begun) = (call.client, call.request, call.begun);
+            let client = call.client;
+            let request = call.request;
+            let begun = call.begun;
             match call.end {
                 Some((answer, ended)) => {
                     answered.push(Answered { client, request, begun, answer, ended });
@@ -171,7 +174,8 @@ impl Search {
 
     /// The answered calls that may come next, and the earliest end of a remaining call.
     fn next(&self, at: &At) -> (Vec<usize>, u64) {
-        let (mut calls, mut deadline) = (Vec::new(), u64::MAX);
+        let mut calls = Vec::new();
+        let mut deadline = u64::MAX;
         for (index, call) in self.answered.iter().enumerate().skip(at.first) {
             if call.begun > deadline {
                 break;

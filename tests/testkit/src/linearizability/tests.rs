@@ -195,11 +195,13 @@ fn it_agrees_with_trying_every_order_of_what_expires() {
 
 fn agrees_with_trying_every_order(ask: impl Fn(&mut Rng) -> Request) {
     let mut random = Rng::with_seed(7);
-    let (mut linear, mut not) = (0, 0);
+    let mut linear = 0;
+    let mut not = 0;
     for _ in 0..30_000 {
         let lines: Vec<Line> = (0..2 + random.u64(..5))
             .map(|_| {
-                let (request, begun) = (ask(&mut random), random.u64(..12));
+                let request = ask(&mut random);
+                let begun = random.u64(..12);
                 let answer = any_answer(&mut random, request);
                 // An expiry has no reply, and a replacement needs an answer to be judged exactly.
                 let is_answered = match request {
@@ -246,7 +248,8 @@ fn long_history(
     rounds: u64,
     ask: impl Fn(&mut Rng, u64) -> Request,
 ) -> Vec<Line> {
-    let (mut lines, mut value) = (Vec::new(), None);
+    let mut lines = Vec::new();
+    let mut value = None;
     for done in 0..rounds {
         let request = ask(random, done);
         let (answer, after) = request.apply(value);
@@ -255,7 +258,8 @@ fn long_history(
             value = after;
         }
         // It is seen from before it was done until after.
-        let (begun, ended) = (done.saturating_sub(random.u64(..7)), done + random.u64(..7));
+        let begun = done.saturating_sub(random.u64(..7));
+        let ended = done + random.u64(..7);
         lines.push((request, is_seen.then_some(answer), begun, ended));
     }
     lines

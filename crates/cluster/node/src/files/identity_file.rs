@@ -289,7 +289,8 @@ mod tests {
 
     fn identity_files() -> [IdentityFile; 7] {
         let incarnation = Incarnation(0xfeed);
-        let (cluster, shards) = (ClusterId(7), Sharding::DEFAULT);
+        let cluster = ClusterId(7);
+        let shards = Sharding::DEFAULT;
         let fixed = Sharding::Fixed(ShardCount::new(16).unwrap());
         let member = |replicas| Phase::Member { cluster, node: NodeId(3), shards, replicas };
         [

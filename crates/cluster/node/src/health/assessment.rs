@@ -248,7 +248,8 @@ impl Evidence<'_> {
             let shards = outages.iter().filter(move |outage| outage.reason == reason);
             shards.map(|outage| ShardId(outage.shard)).collect::<Vec<_>>()
         };
-        let (stopped, leaderless) = (of(OutageReason::NoMajority), of(OutageReason::NoLeader));
+        let stopped = of(OutageReason::NoMajority);
+        let leaderless = of(OutageReason::NoLeader);
         let mut problems = Vec::new();
         if !stopped.is_empty() {
             let down = self.mode().choose("down", "is down");
@@ -469,7 +470,8 @@ impl Evidence<'_> {
     fn stalled_copies(&self) -> impl Iterator<Item = Problem> {
         let reachable = self.stalled.iter().filter(|(node, _)| self.is_reachable(**node));
         reachable.map(|(node, shard)| {
-            let (name, shard) = (self.name(*node), self.contents(&[*shard]));
+            let name = self.name(*node);
+            let shard = self.contents(&[*shard]);
             let what = format!("{name}: no progress with a new copy of {shard}");
             let action = "check that the other nodes can connect to its peer address, and its log";
             Problem { what, action: Some(action.to_owned()) }
@@ -478,7 +480,8 @@ impl Evidence<'_> {
 
     /// Links that are cut, and nodes whose large packets are lost.
     fn network_problems(&self) -> Vec<Problem> {
-        let (mut problems, mut cut_links) = (Vec::new(), BTreeSet::new());
+        let mut problems = Vec::new();
+        let mut cut_links = BTreeSet::new();
         for (&node, heartbeat) in self.heartbeats.iter().filter(|(it, _)| self.is_reachable(**it)) {
             if heartbeat.loses_large_packets {
                 let what =
@@ -619,7 +622,8 @@ impl Evidence<'_> {
         let held = |copies: &Copies| copies.live.len() + copies.missing.len();
         let few = copies.values().filter(|copies| held(copies) < copies.wanted);
         let least = few.min_by_key(|copies| held(copies))?;
-        let (held, wanted) = (held(least), least.wanted);
+        let held = held(least);
+        let wanted = least.wanted;
         let active = self.topology.nodes_in(NodeState::Active).len();
         let action = (active < wanted).then(|| {
             let advice = self.more_nodes_advice();

@@ -51,7 +51,8 @@ mod tests {
 
     #[test]
     fn a_disk_is_slow_if_most_of_its_last_syncs_were() {
-        let (disk, slow) = (DiskSpeed::default(), Duration::from_millis(300));
+        let disk = DiskSpeed::default();
+        let slow = Duration::from_millis(300);
         let now = Instant::now();
         let timing = Timing::default();
         disk.note(now, slow);

@@ -93,7 +93,9 @@ mod tests {
     #[test]
     fn only_a_voter_of_the_meta_group_ends_a_node_and_only_a_removed_one() {
         let known = known(&report(&[1, 2, 3]));
-        let (voter, member, newcomer) = (NodeId(1), NodeId(2), NodeId(5));
+        let voter = NodeId(1);
+        let member = NodeId(2);
+        let newcomer = NodeId(5);
         assert_eq!(removal_notice(&known, voter, member, false), None);
         assert_eq!(removal_notice(&known, voter, newcomer, false), None);
         assert_eq!(removal_notice(&known, member, REMOVED, false), None);

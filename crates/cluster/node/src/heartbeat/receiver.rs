@@ -27,16 +27,20 @@ pub(crate) fn receive_heartbeat(
     from: NodeId,
     heartbeat: Heartbeat,
 ) -> News {
-    let (digests, clock) = (heartbeat.digests, heartbeat.clock);
+    let digests = heartbeat.digests;
+    let clock = heartbeat.clock;
     let is_served = heartbeat.reaches_meta_leader && !service.meta.is_led_here();
     let epoch = if is_served { u64::MAX } else { heartbeat.epoch };
-    let (run, synced) = (heartbeat.run, heartbeat.synced);
+    let run = heartbeat.run;
+    let synced = heartbeat.synced;
     let may_be_outdated = may_be_outdated(service, heartbeat.meta_term);
-    let (overdue, lacks_summary) = (heartbeat.overdue.clone(), heartbeat.lacks_summary);
+    let overdue = heartbeat.overdue.clone();
+    let lacks_summary = heartbeat.lacks_summary;
     let mut synced_before = 0;
     let leaders = heartbeat.led.iter().map(|led| (ShardId(led.shard), led.term, from));
     let leaders: Vec<_> = leaders.collect();
-    let (peer, sentinel) = (heartbeat.peer.clone(), heartbeat.sentinel.clone());
+    let peer = heartbeat.peer.clone();
+    let sentinel = heartbeat.sentinel.clone();
     let mut known = service.knowledge.lock();
     let noted = known.topology.as_ref().and_then(|topology| topology.node(from)).cloned();
     // A look at all nodes and shards is too much work for each heartbeat of a large cluster.

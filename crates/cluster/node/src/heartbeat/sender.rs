@@ -73,7 +73,8 @@ impl HeartbeatSender {
 
     pub(crate) async fn run(self) {
         let mut figures = Figures::of(&self.service.context.store);
-        let (mut idle, mut survey) = (IdleWatch::default(), Arc::<Survey>::default());
+        let mut idle = IdleWatch::default();
+        let mut survey = Arc::<Survey>::default();
         while !self.service.lifetime.is_stopping() {
             if figures.taken.elapsed() > FIGURES {
                 figures = Figures::of(&self.service.context.store);
@@ -135,8 +136,10 @@ impl HeartbeatSender {
         let options = &self.service.context.options;
         let Health { leaving, disk_full, blocked, slow_sync_ms, stall, search, .. } =
             self.service.health.report();
-        let (known, id) = (self.service.knowledge.lock(), self.service.knowledge.id());
-        let (overdue, cut_off_from) = (relay::overdue(&known, id), relay::cut_off_from(&known));
+        let known = self.service.knowledge.lock();
+        let id = self.service.knowledge.id();
+        let overdue = relay::overdue(&known, id);
+        let cut_off_from = relay::cut_off_from(&known);
         let lacks_summary = !known.has_summary_of_leader() && !votes_in_meta(&known, id);
         let digests = Some(Digests::of(&known));
         let recently = known.timing.of(FAILURE_TIMEOUT) / 2;
@@ -258,8 +261,8 @@ pub(crate) async fn announce_leaving(service: &Arc<HeartbeatService>) {
     receiver::receive_heartbeat(service, service.knowledge.id(), heartbeat.clone());
     let mut reported = Vec::new();
     for node in heartbeat_targets(service, service.knowledge.topology().as_deref()) {
-        let (service, question) =
-            (Arc::clone(service), PeerRequest::Heartbeat(Box::new(heartbeat.clone())));
+        let service = Arc::clone(service);
+        let question = PeerRequest::Heartbeat(Box::new(heartbeat.clone()));
         reported.push(spawn(
             async move { service.peers.ask(node, &question, GOODBYE).await.map(drop) },
         ));

@@ -93,7 +93,8 @@ pub(crate) mod tests {
 
     fn new_node(id: u64) -> NewNode {
         let address = |port: u64| format!("10.0.0.{id}:{port}").parse().unwrap();
-        let (client, peer) = (address(6379), address(16379));
+        let client = address(6379);
+        let peer = address(16379);
         NewNode { id: NodeId(id), incarnation: Incarnation(id), client, peer, zone: None }
     }
 
@@ -112,7 +113,8 @@ pub(crate) mod tests {
 
     /// Three nodes count as reachable. Node 1 has founded both groups, and reports this on each.
     pub(crate) fn known(led: &LeaderReport) -> Known {
-        let (shards, factor) = (ShardCount::new(1).unwrap(), ReplicationFactor::Three);
+        let shards = ShardCount::new(1).unwrap();
+        let factor = ReplicationFactor::Three;
         let mut topology = Topology::found(ClusterId(7), shards, factor, new_node(1));
         for id in 2..=REMOVED.0 {
             topology.apply(&Change::AddNode(new_node(id))).unwrap();

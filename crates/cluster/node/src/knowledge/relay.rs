@@ -20,7 +20,8 @@ use crate::timeouts::FAILURE_TIMEOUT;
 
 /// The nodes whose heartbeats this node asks for. It asks before they count as unreachable.
 pub(crate) fn overdue(known: &Known, myself: NodeId) -> BTreeSet<u64> {
-    let (now, gap) = (Instant::now(), known.timing.of(FAILURE_TIMEOUT) / 2);
+    let now = Instant::now();
+    let gap = known.timing.of(FAILURE_TIMEOUT) / 2;
     let topology = known.topology.iter().filter(|_| votes_in_meta(known, myself));
     let nodes = topology.flat_map(|topology| topology.nodes().map(|node| node.id));
     let is_overdue = |node: &NodeId| *node != myself && !known.last_seen.is_recent(*node, now, gap);
@@ -42,7 +43,8 @@ pub(crate) fn misses(known: &Known, voter: NodeId, node: NodeId) -> bool {
 
 /// Adds the recent heartbeats of these nodes to an answer.
 pub(crate) fn offer(known: &Known, overdue: &BTreeSet<u64>, news: &mut News) {
-    let (now, gap) = (Instant::now(), known.timing.of(FAILURE_TIMEOUT) / 2);
+    let now = Instant::now();
+    let gap = known.timing.of(FAILURE_TIMEOUT) / 2;
     for node in overdue.iter().copied().map(NodeId) {
         let recent = known.last_seen.recent_heartbeat(node, now, gap);
         if let Some((heartbeat, (at, _))) = recent.zip(known.last_seen.times(node)) {

@@ -124,13 +124,15 @@ mod tests {
 
     fn newcomer(id: u64) -> NewNode {
         let address = |port: u64| format!("10.0.0.{id}:{port}").parse().unwrap();
-        let (client, peer) = (address(6379), address(16379));
+        let client = address(6379);
+        let peer = address(16379);
         NewNode { id: NodeId(id), incarnation: Incarnation(id), client, peer, zone: None }
     }
 
     /// A node that gets its first copy.
     fn moving() -> Topology {
-        let (shards, factor) = (ShardCount::new(1).unwrap(), ReplicationFactor::Three);
+        let shards = ShardCount::new(1).unwrap();
+        let factor = ReplicationFactor::Three;
         let mut topology = Topology::found(ClusterId(7), shards, factor, newcomer(1));
         let step = Move { add: NodeSet::from([NEW]), remove: NodeSet::from([NodeId(1)]) };
         for change in [
@@ -145,7 +147,8 @@ mod tests {
 
     #[test]
     fn a_copy_without_progress_excludes_its_node_for_a_while() {
-        let (topology, begun) = (moving(), Instant::now());
+        let topology = moving();
+        let begun = Instant::now();
         let mut copies = StalledCopies::default();
         let mut look = |seconds: u64, report: &LeaderReport| {
             let now = begun + Duration::from_secs(seconds);

@@ -49,8 +49,10 @@ mod tests {
 
     #[test]
     fn the_delay_grows_until_a_transfer_succeeds() {
-        let (failed, node) = (FailedTransfers::default(), NodeId(3));
-        let (mut delays, mut now) = (Vec::new(), Instant::now());
+        let failed = FailedTransfers::default();
+        let node = NodeId(3);
+        let mut delays = Vec::new();
+        let mut now = Instant::now();
         for _ in 0..9 {
             let delay = failed.note_failure(node, now);
             assert_eq!(failed.avoided(now), [node].into());

@@ -86,7 +86,8 @@ pub(crate) struct Candidate<'c> {
 
 impl Candidate<'_> {
     fn leader(shard: ShardId, health: &Health, timing: Timing) -> Candidate<'_> {
-        let (silent_for, leader_sync_ms) = (Some(Duration::ZERO), health.slow_sync_ms);
+        let silent_for = Some(Duration::ZERO);
+        let leader_sync_ms = health.slow_sync_ms;
         Candidate { shard, silent_for, lag: 0, behind: None, health, leader_sync_ms, timing }
     }
 }
@@ -154,7 +155,8 @@ fn fit_by_report(
     health: impl Fn(NodeId) -> Health,
     timing: Timing,
 ) -> Result<(), Unfit> {
-    let (shard, leader_sync_ms) = (ShardId(led.shard), health(leader).slow_sync_ms);
+    let shard = ShardId(led.shard);
+    let leader_sync_ms = health(leader).slow_sync_ms;
     let health = &health(node);
     if node == leader {
         return fit_to_lead(Candidate::leader(shard, health, timing));
@@ -265,12 +267,15 @@ impl Fitness {
         node: NodeId,
         health: &Health,
     ) -> Result<(), Unfit> {
-        let (leader_sync_ms, timing) = (self.health.slow_sync_ms(), self.knowledge.timing());
+        let leader_sync_ms = self.health.slow_sync_ms();
+        let timing = self.knowledge.timing();
         let mut members = status.members.iter();
         let member = members.find(|member| member.node == node && member.role == MemberRole::Voter);
         let member = member.ok_or(Unfit::NoVote)?;
-        let (shard, silent_for) = (status.shard, member.silent_for);
-        let (lag, behind) = (status.lag_of(member), member.behind);
+        let shard = status.shard;
+        let silent_for = member.silent_for;
+        let lag = status.lag_of(member);
+        let behind = member.behind;
         fit_to_lead(Candidate { shard, silent_for, lag, behind, health, leader_sync_ms, timing })
     }
 }

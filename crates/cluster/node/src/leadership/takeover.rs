@@ -64,7 +64,8 @@ impl LeaderWatcher {
     pub(crate) async fn run(self) {
         let group = &self.group;
         let mut leadership = group.leadership();
-        let (mut led_in, mut seen) = (None, None);
+        let mut led_in = None;
+        let mut seen = None;
         loop {
             let (term, leader, ready) = {
                 let now = leadership.borrow_and_update();
@@ -79,7 +80,8 @@ impl LeaderWatcher {
                 }
             }
             if ready && led_in.replace(term) != Some(term) {
-                let (node, shard) = (self.knowledge.id(), group.shard());
+                let node = self.knowledge.id();
+                let shard = group.shard();
                 match Mode::of_process() {
                     Mode::Sharded => {
                         tracing::info!("node {node} elected leader of shard {shard} (term {term})")
@@ -93,7 +95,8 @@ impl LeaderWatcher {
             if ready {
                 // On failure, `TimeMarkKeeper` tries again.
                 let _ = self.clocks.take_over(group, term).await;
-                let (lifetime, group) = (Arc::clone(&self.lifetime), group.clone());
+                let lifetime = Arc::clone(&self.lifetime);
+                let group = group.clone();
                 spawn(async move { finish_change(&lifetime, &group).await });
             }
             if let Some(leader) = leader {

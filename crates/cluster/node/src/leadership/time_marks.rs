@@ -339,8 +339,8 @@ impl TimeMarks {
             return self.take_over_again().await;
         }
         let now = self.store.now();
-        let (least, next) =
-            (now.max(self.ahead(self.timing.of(LEAST))), now.max(self.ahead(self.timing.of(LEAD))));
+        let least = now.max(self.ahead(self.timing.of(LEAST)));
+        let next = now.max(self.ahead(self.timing.of(LEAD)));
         let leaving = self.leaving().clone();
         let expiring = self.deadlines.expiring_by(least).shards;
         let staying = expiring.difference(&leaving).copied();

@@ -152,7 +152,8 @@ impl Transfers {
         // Checked again: waiting may have taken a second.
         self.fitness.check(group, to).await.map_err(|why| why.refusal(shard, to))?;
         let _closed = ClosedShard::new(Arc::clone(&self.context.shards), shard);
-        let (begun, local) = (Instant::now(), self.context.shards.of(shard));
+        let begun = Instant::now();
+        let local = self.context.shards.of(shard);
         let timeout = || local.lease().map_or(IN_FLIGHT_TIMEOUT, |_| IN_FLIGHT_TIMEOUT_WITH_LEASE);
         while !self.context.host.is_quiet(shard)
             && begun.elapsed() < self.context.options.timing.of(timeout())

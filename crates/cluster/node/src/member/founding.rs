@@ -76,7 +76,8 @@ impl Member {
             topology.apply(&options.newest_version.change())?;
             // A single server has used the store.
             if let Some(functions) = member.base.context.store.get(FUNCTIONS)? {
-                let (name, value) = (FUNCTIONS_SETTING.to_owned(), Some(BASE64.encode(functions)));
+                let name = FUNCTIONS_SETTING.to_owned();
+                let value = Some(BASE64.encode(functions));
                 topology.apply(&Change::SetSetting { name, value })?;
             }
             member.write_first(topology).await?;

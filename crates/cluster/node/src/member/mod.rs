@@ -189,7 +189,8 @@ impl Member {
             Arc::clone(&context.shards),
             options.timing,
         ));
-        let (lifetime, identity_file) = (Arc::default(), Arc::new(Mutex::new(identity_file)));
+        let lifetime = Arc::default();
+        let identity_file = Arc::new(Mutex::new(identity_file));
         let knowledge = Arc::new(Knowledge::new(identity.node, options.timing, &context.views));
         let peers = Arc::new(Peers::new(&node, &knowledge));
         let meta = Arc::new(MetaGroup::new(&context, &node, &knowledge, &peers, version_file));
@@ -371,7 +372,8 @@ fn observed_store(
     repairs: &Arc<Repairs>,
     disk_speed: &Arc<DiskSpeed>,
 ) -> EngineStore {
-    let (alarm, host) = (Arc::clone(repairs), Arc::clone(&context.host));
+    let alarm = Arc::clone(repairs);
+    let host = Arc::clone(&context.host);
     let measured = Arc::clone(disk_speed);
     reserved::store_of_groups(context.store.clone(), context.shards.slots())
         .with_alarm(Arc::new(move || alarm.look()))

@@ -95,7 +95,8 @@ impl PeerHandler for PeerRequestHandler {
         // While the node starts, the leader tries again.
         let Some(member) = self.member() else { return };
         let directory = member.base.context.options.data_dir.directory().to_owned();
-        let (node, index) = (member.id(), entry.index.0);
+        let node = member.id();
+        let index = entry.index.0;
         member.base.context.host.shutdown(NodeError::Contradicted {
             node,
             shard,

@@ -248,7 +248,8 @@ mod tests {
 
     /// Five nodes, some of which answer. Shard 1 is on the given voters.
     fn known(voters: impl IntoIterator<Item = u64>, answering: &[u64]) -> Known {
-        let (cluster, shards) = (ClusterId(7), ShardCount::new(2).unwrap());
+        let cluster = ClusterId(7);
+        let shards = ShardCount::new(2).unwrap();
         let mut topology = Topology::found(cluster, shards, ReplicationFactor::Three, newcomer(1));
         for id in 2..=5 {
             topology.apply(&Change::AddNode(newcomer(id))).unwrap();

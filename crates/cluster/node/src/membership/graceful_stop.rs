@@ -120,7 +120,8 @@ fn is_another_behind(stop: &GracefulStop) -> bool {
 /// A copy is ready only with the entry `goal`.
 async fn others(stop: &GracefulStop, group: &Group, goal: Option<u64>) -> Others {
     let Some(led) = report(stop, group).await else { return Others::Absent };
-    let (mut ready, mut late) = (0, Vec::new());
+    let mut ready = 0;
+    let mut late = Vec::new();
     for node in led.voters.iter().copied().map(NodeId).filter(|node| *node != stop.knowledge.id()) {
         let lag = led.lag.get(&node.0).copied().unwrap_or(0);
         match missing_for_leader(&led, node, stop.knowledge.timing()) {

@@ -243,8 +243,10 @@ pub(crate) fn write_files(
     welcome: &Welcome,
 ) -> Result<(IdentityFile, Topology), NodeError> {
     let topology = Topology::decode(&welcome.topology)?;
-    let (cluster, node) = (ClusterId(welcome.cluster), NodeId(welcome.node));
-    let (shards, replicas) = (topology.shards().sharding(), StoreContent::Nothing);
+    let cluster = ClusterId(welcome.cluster);
+    let node = NodeId(welcome.node);
+    let shards = topology.shards().sharding();
+    let replicas = StoreContent::Nothing;
     let identity_file =
         IdentityFile { incarnation, phase: Phase::Member { cluster, node, shards, replicas } };
     // First, so that a member always knows where the other nodes are.

@@ -71,7 +71,8 @@ impl<'n> Waiter<'n> {
         mut requests: mpsc::Receiver<InitRequest>,
     ) -> Result<EndOfWait, NodeError> {
         let WaitingNode { incarnation, has_keys, .. } = *self.state.lock();
-        let (incarnation, state) = (Incarnation(incarnation), Arc::clone(&self.state));
+        let incarnation = Incarnation(incarnation);
+        let state = Arc::clone(&self.state);
         let report = move || Some(state.lock().clone());
         let listener = joining::listen(self.options, incarnation, report).await;
         let listens = listener.is_some();
@@ -166,7 +167,8 @@ fn first_rival<'a>(
     if let Some((address, _)) = answers.iter().find(|(_, it)| matches!(it, Answer::HasCluster)) {
         return refuse(format!("{address} belongs to a cluster already: no second one is founded"));
     }
-    let (mut others, mut incarnations) = (Vec::new(), BTreeSet::new());
+    let mut others = Vec::new();
+    let mut incarnations = BTreeSet::new();
     for (address, answer) in answers {
         let node = match answer {
             Answer::Waiting(node) => node,

@@ -207,14 +207,16 @@ async fn look_again(
 
 /// The change of the topology for a node with a new address or zone.
 fn moved(service: &PlacementService, topology: &Topology) -> Option<Change> {
-    let (known, now) = (service.knowledge.lock(), Instant::now());
+    let known = service.knowledge.lock();
+    let now = Instant::now();
     let is_seen = |node: NodeId| {
         node == service.knowledge.id()
             || known.last_seen.is_recent(node, now, service.knowledge.timing().of(FAILURE_TIMEOUT))
     };
     known.last_seen.heartbeats().filter(|(id, _)| is_seen(*id)).find_map(|(id, heartbeat)| {
         let node = topology.node(id)?;
-        let (client, peer) = (heartbeat.client.parse().ok()?, heartbeat.peer.parse().ok()?);
+        let client = heartbeat.client.parse().ok()?;
+        let peer = heartbeat.peer.parse().ok()?;
         let zone = heartbeat.zone.as_deref().map(str::parse).transpose().ok()?;
         let set = |client: &Address, peer: &Address| Change::SetAddresses {
             node: id,
@@ -301,7 +303,8 @@ impl MetaLeadership {
     fn inputs(&self, service: &PlacementService, topology: &Topology) -> Inputs {
         let away = self.away().len();
         let known = service.knowledge.lock();
-        let (revision, silent_nodes) = (known.last_seen.revision(), known.silent_nodes.clone());
+        let revision = known.last_seen.revision();
+        let silent_nodes = known.silent_nodes.clone();
         Inputs { epoch: topology.epoch().0, revision, silent_nodes, away }
     }
 
@@ -447,7 +450,8 @@ impl MetaLeadership {
             }
         }
         self.away().insert(shard, None);
-        let (service, away) = (Arc::clone(service), Arc::clone(&self.away));
+        let service = Arc::clone(service);
+        let away = Arc::clone(&self.away);
         spawn(async move {
             let done = async {
                 send_order(&service, leader, led.term, led.config, action).await?;

@@ -124,7 +124,8 @@ fn nothing_to_recover(topology: &Topology) -> NodeError {
 async fn find_survivors(
     service: &Arc<RecoveryService>,
 ) -> Result<(Arc<Topology>, Survivors), NodeError> {
-    let (mut asked, mut survivors) = (BTreeSet::new(), Survivors::new());
+    let mut asked = BTreeSet::new();
+    let mut survivors = Survivors::new();
     loop {
         let topology = service.knowledge.topology().ok_or(NodeError::NoCluster)?;
         let mut new: Vec<NodeId> =

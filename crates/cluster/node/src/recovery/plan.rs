@@ -274,7 +274,8 @@ mod tests {
     fn a_consistent_replica_wins_unless_it_is_far_behind() {
         let choice = |index| {
             let survivor = |index, horizon| {
-                let (last, voter_sets) = (Some((1, index)), vec![(1..=5).collect()]);
+                let last = Some((1, index));
+                let voter_sets = vec![(1..=5).collect()];
                 let replica = Replica { last, horizon, voter_sets, ..Replica::default() };
                 Survivor { replicas: [(1, replica)].into(), ..Survivor::default() }
             };

@@ -138,7 +138,8 @@ fn restart(
     order: &Force,
     readmitted: &[NodeRecord],
 ) -> Result<(), NodeError> {
-    let (shard, excluded) = (ShardId(order.shard), service.node.roster().excluded());
+    let shard = ShardId(order.shard);
+    let excluded = service.node.roster().excluded();
     let is_current = last_entry(&service.data, shard)? == order.last;
     let Some(&lost) = excluded.first().filter(|_| is_current) else {
         return Err(NodeError::Later(format!("{} has changed meanwhile", group_name(shard))));

@@ -113,7 +113,8 @@ impl Quarantiner {
     }
 
     async fn quarantine_once(&self, corruption: &Error) -> Result<Quarantined, NodeError> {
-        let (store, corruption) = (self.context.store.clone(), corruption.clone());
+        let store = self.context.store.clone();
+        let corruption = corruption.clone();
         Ok(blocking("have a checkpoint written", move || store.quarantine(&corruption)).await??)
     }
 

@@ -209,7 +209,8 @@ fn put_aside(
     node: NodeId,
     identity_file: &IdentityFile,
 ) -> Result<(), NodeError> {
-    let (disk, directory) = (data_dir.disk(), data_dir.directory());
+    let disk = data_dir.disk();
+    let directory = data_dir.directory();
     let to = directory.join(format!("{ASIDE}{node}"));
     let put = || -> io::Result<()> {
         disk.create_directory(&to)?;
@@ -247,7 +248,8 @@ mod tests {
 
     fn node(id: u64) -> NewNode {
         let address = |port: u64| format!("10.0.0.{id}:{port}").parse().unwrap();
-        let (client, peer) = (address(6379), address(16379));
+        let client = address(6379);
+        let peer = address(16379);
         NewNode { id: NodeId(id), incarnation: Incarnation(id), client, peer, zone: None }
     }
 
@@ -282,7 +284,8 @@ mod tests {
         KvStore::open_with(data_dir.directory(), options).unwrap().close().unwrap();
         let shards = ShardCount::new(2).unwrap();
         let known = Topology::found(ClusterId(7), shards, ReplicationFactor::Three, node(1));
-        let (cluster, replicas) = (ClusterId(7), StoreContent::Corrupt);
+        let cluster = ClusterId(7);
+        let replicas = StoreContent::Corrupt;
         let shards = known.shards().sharding();
         let phase = Phase::Member { cluster, node: NodeId(1), shards, replicas };
         let identity_file = IdentityFile { incarnation: Incarnation(1), phase };
@@ -328,7 +331,8 @@ mod tests {
         data_dir.disk().create_directory(data_dir.directory()).unwrap();
         let shards = ShardCount::new(2).unwrap();
         let mut known = Topology::found(ClusterId(7), shards, ReplicationFactor::Three, node(1));
-        let (cluster, replicas) = (ClusterId(7), StoreContent::Corrupt);
+        let cluster = ClusterId(7);
+        let replicas = StoreContent::Corrupt;
         let shards = known.shards().sharding();
         let phase = Phase::Member { cluster, node: NodeId(1), shards, replicas };
         let identity_file = IdentityFile { incarnation: Incarnation(1), phase };

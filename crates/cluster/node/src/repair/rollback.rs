@@ -258,8 +258,10 @@ async fn ask_all(
 ) -> Vec<Progress> {
     let question = encode(&PeerRequest::Progress(node.0));
     let asking = others.iter().map(|other| {
-        let (options, incarnation) = (options.clone(), identity_file.incarnation);
-        let (other, question) = (other.clone(), question.clone());
+        let options = options.clone();
+        let incarnation = identity_file.incarnation;
+        let other = other.clone();
+        let question = question.clone();
         spawn(async move {
             let asked = joining::say(&options, incarnation, &other, question);
             match decode(&tokio::time::timeout(options.timing.of(TIMEOUT), asked).await.ok()?.ok()?)
@@ -451,7 +453,8 @@ mod tests {
 
     #[test]
     fn positions_are_saved_periodically_and_when_a_node_becomes_silent() {
-        let (mut log_positions, now) = (LogPositions::default(), Instant::now());
+        let mut log_positions = LogPositions::default();
+        let now = Instant::now();
         log_positions.note(NODE, 7, 100);
         let written = log_positions.take_unsaved(now, |_| false).unwrap();
         assert_eq!(written.nodes[&3].accepted.synced, 100);

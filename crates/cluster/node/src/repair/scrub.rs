@@ -105,9 +105,11 @@ impl Scrubber {
     }
 
     async fn scrub_step(&self, mut scrub: Scrub) -> Result<Scrub, NodeError> {
-        let (store, before) = (self.context.store.clone(), scrub.left());
+        let store = self.context.store.clone();
+        let before = scrub.left();
         let step = blocking("look for corruption", move || {
-            let (mut found, again) = (Vec::new(), scrub.clone());
+            let mut found = Vec::new();
+            let again = scrub.clone();
             let mut walked = store.scrub(&mut scrub, STEP, |place| found.push(place));
             if walked.as_ref().is_err_and(aryavarth::Error::is_unreadable) {
                 // A device may fail once. What it cannot read twice is lost.

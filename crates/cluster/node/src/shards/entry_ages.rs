@@ -43,7 +43,8 @@ mod tests {
 
     #[test]
     fn an_entry_is_old_after_one_to_two_times_the_kept_bytes() {
-        let (mut ages, shard) = (EntryAges::default(), ShardId(0));
+        let mut ages = EntryAges::default();
+        let shard = ShardId(0);
         let old = [50, 100, 199, 200, 299, 300].map(|appended| {
             ages.advance(appended, 100, || [(shard, EntryIndex(appended))].into());
             ages.last_old(shard).map(|index| index.0)

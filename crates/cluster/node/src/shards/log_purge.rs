@@ -164,10 +164,8 @@ impl LogPurger {
             groups.filter_map(|it| Some((it.shard(), it.status().applied?.index))).collect()
         });
         // With some margin: otherwise a little would be purged each time.
-        let (old, nearly_old) = (
-            self.context.store.entries_behind(old),
-            self.context.store.entries_behind(old / 4 * 3),
-        );
+        let nearly_old = self.context.store.entries_behind(old / 4 * 3);
+        let old = self.context.store.entries_behind(old);
         let fullness = self.context.store.fullness();
         let has_stale = stats.stale_bytes.saturating_mul(STALE_PART) > stats.log_bytes;
         // Compaction cannot free a segment with kept entries.
@@ -213,7 +211,8 @@ impl LogPurger {
 
     /// `None` if the replica was removed.
     fn missed(&self, group: &Group) -> Option<Missed> {
-        let (shard, first) = (group.shard(), group.first_needed());
+        let shard = group.shard();
+        let first = group.first_needed();
         let bytes = self.context.store.existing_replica(shard)?.bytes_from(first).ok()?;
         let size = self.usages.lock().get(&shard).and_then(|usage| usage.bytes);
         Some(Missed { shard, first, bytes, shard_bytes: size.map(|it| it.total + it.error) })

@@ -98,7 +98,8 @@ mod tests {
     }
 
     fn first_kept(allowance: &Allowance, bytes: u64, shard_bytes: u64) -> Option<u64> {
-        let (first, shard_bytes) = (EntryIndex(7), Some(shard_bytes));
+        let first = EntryIndex(7);
+        let shard_bytes = Some(shard_bytes);
         allowance.first_kept(&Missed { shard: SHARD, first, bytes, shard_bytes }).map(|it| it.0)
     }
 

@@ -164,7 +164,8 @@ pub(crate) async fn split_group(
     into: ShardId,
     term: Term,
 ) -> Result<(), NodeError> {
-    let (shard, shards) = (group.shard(), Arc::clone(&service.context.shards));
+    let shard = group.shard();
+    let shards = Arc::clone(&service.context.shards);
     let owns = shards.slots().map().and_then(|shards| shards.numbers_of(shard));
     if !owns.is_some_and(|mut numbers| numbers.any(|number| number == into)) || into == shard {
         // Already split.
@@ -194,7 +195,8 @@ pub(crate) async fn split_group(
     let outcome = match proposed {
         Ok(_) => Ok(()),
         Err(error) if error.is_outcome_unknown() => {
-            let (service, group) = (Arc::clone(service), group.clone());
+            let service = Arc::clone(service);
+            let group = group.clone();
             spawn(async move {
                 await_split(&service, &group, into, term).await;
                 drop(bars);

@@ -90,7 +90,8 @@ impl StartupCatchUp {
         if topology.node(id).is_none_or(|node| node.state == NodeState::Joining) {
             return 1;
         }
-        let (wanted, known) = (aryavarth_topology::wanted(&topology), self.knowledge.lock());
+        let wanted = aryavarth_topology::wanted(&topology);
+        let known = self.knowledge.lock();
         // There may be no heartbeat of other nodes yet.
         let answers = |node: &NodeId| {
             *node == id

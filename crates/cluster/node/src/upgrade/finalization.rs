@@ -143,7 +143,8 @@ impl Finalizer {
 
     /// The upgrade, by the heartbeats that this node has received.
     fn upgrade(&self) -> Option<Upgrade> {
-        let (known, now) = (self.knowledge.lock(), Instant::now());
+        let known = self.knowledge.lock();
+        let now = Instant::now();
         progress(known.topology.as_ref()?, |node| {
             known.last_seen.recent_heartbeat(node, now, known.timing.of(FAILURE_TIMEOUT))
         })

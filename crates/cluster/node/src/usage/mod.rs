@@ -87,7 +87,8 @@ impl UsageMeter {
 
     /// Samples the records, if that is due and they have changed.
     async fn sample(&mut self, topology: &Topology) {
-        let (map, begun) = (topology.shards(), Instant::now());
+        let map = topology.shards();
+        let begun = Instant::now();
         let store = &self.context.store;
         let inputs = || (topology.epoch().0, store.last_version(), store.live_bytes());
         if begun < self.next_sample || !self.idle.is_due(&self.node, inputs()) {
@@ -106,7 +107,8 @@ impl UsageMeter {
         if state == self.sampled {
             return;
         }
-        let (store, lifetime) = (store.clone(), Arc::clone(&self.lifetime));
+        let store = store.clone();
+        let lifetime = Arc::clone(&self.lifetime);
         let sample = move || Sizes::sample(&store, map, &held, &|| lifetime.is_stopping());
         match blocking("measure the shards", sample).await.and_then(|sizes| Ok(sizes?)) {
             Ok(sizes) => (self.sizes, self.sampled) = (sizes, state),

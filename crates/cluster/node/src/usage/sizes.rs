@@ -79,7 +79,9 @@ impl Sizes {
 
     /// `None` if the shard was not here.
     pub fn of(&self, map: ShardMap, shard: ShardId) -> Option<Measure> {
-        let (mut total, mut peak, mut variance) = (0.0, 0.0, 0.0);
+        let mut total = 0.0;
+        let mut peak = 0.0;
+        let mut variance = 0.0;
         for range in map.numbers_of(shard)? {
             let estimate = self.ranges.get(&range)?;
             total += estimate.bytes;
@@ -144,9 +146,11 @@ mod tests {
         let mut map = Sharding::DEFAULT.first();
         [342, 684].into_iter().for_each(|shard| _ = map.open(ShardId(shard)));
         let mut exact = BTreeMap::<ShardId, u64>::new();
-        let (hashed, ordered) = (Keyspace::hashed(), Keyspace::ordered());
+        let hashed = Keyspace::hashed();
+        let ordered = Keyspace::ordered();
         for (name, kind, tag) in [("db3", hashed, ""), (ELEMENTS.name, ordered, "{b}")] {
-            let (keyspace, mut batch) = (store.keyspace(name, kind).unwrap(), WriteBatch::new());
+            let keyspace = store.keyspace(name, kind).unwrap();
+            let mut batch = WriteBatch::new();
             let keys = (0..30_000).map(|number| (format!("{tag}{number}"), number % 200));
             keys.clone().for_each(|(key, length)| _ = batch.set(key, vec![0; length]));
             keyspace.write(&batch).unwrap();

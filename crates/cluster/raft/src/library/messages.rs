@@ -116,7 +116,8 @@ impl Library {
     pub fn take_requests<D>(&mut self) -> Vec<(NodeId, Term, Body<D>)> {
         let mut requests = Vec::new();
         while let Some(sent) = self.raw.raft.msgs.pop() {
-            let (to, term) = (NodeId(sent.to), to_term(sent.term));
+            let to = NodeId(sent.to);
+            let term = to_term(sent.term);
             let last = to_id(sent.log_term, sent.index);
             let committed = to_id(sent.commit_term, sent.commit);
             let vote = |ballot| Body::Vote { ballot, last, committed };

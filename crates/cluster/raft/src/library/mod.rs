@@ -53,7 +53,8 @@ impl Library {
             Choice::Candidate(node) | Choice::Leader(node) if !planted!(VoteForgotten) => node.0,
             _ => INVALID_ID,
         };
-        let (term, commit) = (numbers::term(vote.term), index_of(log.committed()));
+        let term = numbers::term(vote.term);
+        let commit = index_of(log.committed());
         let initial = HardState { term, vote: voted_for, commit, ..HardState::default() };
         let config = Config {
             applied: commit,

@@ -94,7 +94,8 @@ fn run(seed: u64) -> Result<[usize; 4], String> {
 #[test]
 fn no_seed_breaks_a_guarantee() {
     let seeds = std::env::var("SEEDS").map_or(300, |count| count.parse().expect("a number"));
-    let (mut sums, mut failed) = ([0; 4], Vec::new());
+    let mut sums = [0; 4];
+    let mut failed = Vec::new();
     for seed in 0..seeds {
         match run(seed) {
             Ok(counts) => sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count),

@@ -204,7 +204,9 @@ impl Node {
 
     pub fn describe(&self) -> String {
         let Some(raft) = &self.raft else { return "down".to_owned() };
-        let (vote, last, applied) = (self.cached.vote, raft.log().last(), self.applied.last);
+        let vote = self.cached.vote;
+        let last = raft.log().last();
+        let applied = self.applied.last;
         format!("{:?} {vote:?} {last:?} {applied:?} {:?}", raft.role(), raft.members())
     }
 

@@ -177,8 +177,8 @@ impl World {
     /// Runs until ten new writes are committed, and a node has a lease if any can.
     fn await_progress(&mut self) -> Checked {
         let is_delayed = matches!(self.lasting, Some(Lasting::Delay(_)));
-        let (earlier, end) =
-            (self.calls.len(), self.now + RECOVERY * if is_delayed { 4 } else { 1 });
+        let earlier = self.calls.len();
+        let end = self.now + RECOVERY * if is_delayed { 4 } else { 1 };
         let is_written = |it: &&Call<usize>| it.request != check::Request::Read && it.end.is_some();
         while self.calls[earlier..].iter().filter(is_written).count() < 10
             || !(is_delayed || self.nodes.iter().any(|node| node.has_lease(self.now)))
@@ -267,7 +267,8 @@ impl World {
     }
 
     fn tick(&mut self, node: usize) -> Checked {
-        let (from, sent) = (self.process(node), self.nodes[node].clock(self.now));
+        let from = self.process(node);
+        let sent = self.nodes[node].clock(self.now);
         if !self.nodes[node].idle.as_mut().is_some_and(|idle| idle.tick(sent)) {
             self.step(node, Raft::tick)?;
             self.nodes[node].idle = self.nodes[node].raft.as_ref().and_then(Raft::idle_leader);
@@ -291,7 +292,8 @@ impl World {
             *idle = raft.idle_follower(renewal);
         }
         if self.nodes[node].idle.is_some() {
-            let (by, last) = (id(node), renewal.last);
+            let by = id(node);
+            let last = renewal.last;
             self.history.note_promise(by, (renewal.leader, renewal.lease), self.now);
             self.transmit(node, from.0, || Event::Local(from, Local::Renewed { by, last, sent }));
         } else {
@@ -347,7 +349,8 @@ impl World {
     }
 
     fn receive(&mut self, from: Process, ticket: Ticket, snapshot: Applied) -> Checked {
-        let (node, base) = (place(ticket.to), snapshot.last.unwrap());
+        let node = place(ticket.to);
+        let base = snapshot.last.unwrap();
         if self.nodes[node].is_receiving_snapshot {
             return Ok(());
         }
@@ -377,7 +380,8 @@ impl World {
     }
 
     fn fault(&mut self) {
-        let (any, other) = (self.random.usize(..NODES), self.random.usize(..NODES));
+        let any = self.random.usize(..NODES);
+        let other = self.random.usize(..NODES);
         let leader = self.history.leaders.last_key_value().map_or(any, |(_, leader)| *leader);
         let victim = if self.random.bool() { leader } else { any };
         match self.random.u8(..10) {
@@ -391,7 +395,8 @@ impl World {
 
     /// A fault that leaves a majority able to talk to each other.
     fn lasting_fault(&mut self) -> Lasting {
-        let (leader, other) = (self.any_leader().unwrap_or(0), self.random.usize(..NODES));
+        let leader = self.any_leader().unwrap_or(0);
+        let other = self.random.usize(..NODES);
         let sets = self.history.configs.last().map_or(&[][..], |members| members.voter_sets());
         if sets.iter().all(|voters| voters.len() > 2) && self.random.u8(..6) > 0 {
             let (node, other) =
@@ -431,7 +436,8 @@ impl World {
 
     /// An operator changes the members, transfers leadership, or purges a log.
     fn operate(&mut self) -> Checked {
-        let (kind, other) = (self.random.u8(..12), self.random.usize(..NODES));
+        let kind = self.random.u8(..12);
+        let other = self.random.usize(..NODES);
         if self.random.u8(..100) < self.idleness {
             return Ok(());
         }
@@ -458,7 +464,9 @@ impl World {
 
     fn call(&mut self) -> Checked {
         let Some(node) = self.any_leader() else { return Ok(()) };
-        let (call, key, kind) = (self.calls.len(), self.random.usize(..KEYS), self.random.u8(..6));
+        let call = self.calls.len();
+        let key = self.random.usize(..KEYS);
+        let kind = self.random.u8(..6);
         // Only reads with a lease let a group stay idle.
         if !matches!(kind, 2 | 3) && self.now < FAULTS_END && self.random.u8(..100) < self.idleness
         {
@@ -470,7 +478,8 @@ impl World {
             _ => check::Request::Read,
         };
         self.calls.push(Call { client: call as u64, key, request, begun: self.now, end: None });
-        let (process, leader) = (self.process(node), &self.nodes[node]);
+        let process = self.process(node);
+        let leader = &self.nodes[node];
         let length = after(leader.cached.base.last).0 + leader.cached.log.len() as u64;
         match kind {
             0 | 1 if length < self.history.committed.len() as u64 + MAX_UNCOMMITTED => {
@@ -501,8 +510,8 @@ impl World {
                     waits => return waits == Some(Ok(false)),
                 }
             }
-            let (applied, call) =
-                (&self.nodes[pending.node].applied, &mut self.calls[pending.call]);
+            let applied = &self.nodes[pending.node].applied;
+            let call = &mut self.calls[pending.call];
             if after(applied.last) > pending.index {
                 call.end = Some((check::Answer::Value(applied.values[call.key]), self.now));
             }
@@ -553,7 +562,8 @@ impl World {
 
     /// Returns the risk of a crash after this write.
     fn write(&mut self, node: usize, write: Write) -> Result<u8, String> {
-        let (process, own) = (self.process(node), &self.nodes[node]);
+        let process = self.process(node);
+        let own = &self.nodes[node];
         let leads = own.cached.vote.choice == Choice::Leader(id(node));
         let mut crash_risk = 0;
         if let Write::Vote(vote, _) = write
@@ -607,7 +617,8 @@ impl World {
                     self.send(node, outgoing);
                 }
                 Delivery::Snapshot { to } => {
-                    let (ticket, snapshot) = (raft.send_snapshot(*to).unwrap(), applied.clone());
+                    let ticket = raft.send_snapshot(*to).unwrap();
+                    let snapshot = applied.clone();
                     self.transmit(node, place(*to), || Event::Snapshot {
                         from,
                         ticket,
@@ -647,7 +658,8 @@ impl World {
     }
 
     fn send(&mut self, node: usize, Outgoing { ticket, request }: Outgoing<Command>) {
-        let (from, to) = (self.process(node), place(ticket.to));
+        let from = self.process(node);
+        let to = place(ticket.to);
         if self.lasting.is_some_and(|fault| fault.loses(node, &request)) {
             return;
         }

@@ -34,7 +34,10 @@ impl Bookmark {
         let bytes = store.get(bookmark_key(shard)).ok()??;
         let mut rest = &bytes[..];
         let mut next = || rest.try_get_u64_le().ok();
-        let (snapshot, replica, chunks, before) = (next()?, next()?, next()?, next()?);
+        let snapshot = next()?;
+        let replica = next()?;
+        let chunks = next()?;
+        let before = next()?;
         let before = (before != u64::MAX).then_some(Sequence(before));
         Some(Bookmark { snapshot, replica, chunks, before, splits: rest.to_vec() })
     }

@@ -56,7 +56,8 @@ pub fn voter_sets(data: &EngineStore, shard: ShardId) -> Result<Vec<BTreeSet<Nod
     let state = log.state()?;
     let after = |id: Option<EntryId>| id.map_or(EntryIndex(0), |id| id.index.next());
     let mut configs: Vec<_> = state.config.into_iter().map(|(_, config)| config).collect();
-    let (mut next, end) = (after(state.applied), after(state.last));
+    let mut next = after(state.applied);
+    let end = after(state.last);
     while next < end {
         let entries = log.read(next..end, SCANNED_AT_ONCE)?;
         next = entries.last().map_or(end, |entry| entry.id.index.next());

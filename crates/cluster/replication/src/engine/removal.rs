@@ -146,7 +146,8 @@ impl EngineStore {
     ) -> Result<Leftover> {
         let sections = self.unowned_sections(shard, split_off);
         let mut scan = self.begin_shard_scan(shard, sections, newest.next())?;
-        let (mut removed, mut throttle) = (WriteBatch::new(), Throttle::begin());
+        let mut removed = WriteBatch::new();
+        let mut throttle = Throttle::begin();
         let left = Cell::new(Leftover::Nothing);
         let mut known = None;
         loop {
@@ -185,7 +186,8 @@ impl EngineStore {
     /// Removes the `keys` that no other replica owns and that have corrupt records. New ones too,
     /// as their versions are unknown.
     fn remove_corrupt(&self, shard: ShardId, keys: &split::Keys) -> Result<()> {
-        let (mut scrub, mut throttle) = (self.store.begin_scrub()?, Throttle::begin());
+        let mut scrub = self.store.begin_scrub()?;
+        let mut throttle = Throttle::begin();
         loop {
             let mut removed = WriteBatch::new();
             let coming_in = self.incoming();

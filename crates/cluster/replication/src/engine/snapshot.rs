@@ -45,8 +45,8 @@ impl ShardData for EngineStore {
 
     fn export(&self, shard: ShardId) -> Result<Chunks> {
         let split_off = self.split_off(shard)?;
-        let (keys, sections) =
-            (self.keys_of(shard, &split_off), self.sections_of(shard, &split_off));
+        let keys = self.keys_of(shard, &split_off);
+        let sections = self.sections_of(shard, &split_off);
         // Records written after this call reach the follower as entries. The scan would find them
         // again whenever compaction moves them.
         let older_than = self.store.last_version().next();
@@ -61,7 +61,8 @@ impl ShardData for EngineStore {
         let is_new = self.empty().remove(&shard) && state.applied.is_none();
         let before = if is_new { None } else { Some(self.newest()?) };
         *self.incoming().entry(shard).or_default() += 1;
-        let (pledge, progress) = (state.pledge, Bookmark { before, ..Bookmark::default() });
+        let pledge = state.pledge;
+        let progress = Bookmark { before, ..Bookmark::default() };
         Ok(Box::new(Install { into: self.clone(), shard, pledge, progress, is_resumable: false }))
     }
 }
@@ -79,7 +80,8 @@ impl Iterator for Export {
 
     fn next(&mut self) -> Option<Result<WriteBatch>> {
         self.scan.as_ref()?;
-        let (mut chunk, mut scanned) = (WriteBatch::new(), 0);
+        let mut chunk = WriteBatch::new();
+        let mut scanned = 0;
         while let Some(scan) = &mut self.scan
             && chunk.bytes() < chunk_bytes()
             && scanned < SCANNED_FOR_CHUNK
@@ -143,8 +145,10 @@ impl Install {
     }
 
     fn write_chunk(&mut self, records: &WriteBatch) -> Result<()> {
-        let (splits, horizon) = (split::split_key(self.shard), split::horizon_key(self.shard));
-        let (mut others, mut newest) = (WriteBatch::new(), None);
+        let splits = split::split_key(self.shard);
+        let horizon = split::horizon_key(self.shard);
+        let mut others = WriteBatch::new();
+        let mut newest = None;
         for operation in records.operations() {
             match operation.effect {
                 Effect::Set { value, .. } if operation.key == splits => {
@@ -200,7 +204,8 @@ impl ShardInstall for Install {
             writes.effects.set(split::split_key(shard), &self.progress.splits);
         }
         if let Some(before) = self.progress.before {
-            let (keys, key) = (self.into.keys_of(shard, &split_off), split::split_key(shard));
+            let keys = self.into.keys_of(shard, &split_off);
+            let key = split::split_key(shard);
             let keys: split::Keys = Arc::new(move |other| keys(other) && other != key);
             self.into.remove(shard, &split_off, &keys, before)?;
             // Keys of these shards may remain from before a split that this replica will never

@@ -149,7 +149,8 @@ fn divisible(store: &KvStore) -> EngineStore {
 
 #[test]
 fn a_snapshot_resumes_only_while_all_its_chunks_are_there() {
-    let (store, shard) = (open(), ShardId(2));
+    let store = open();
+    let shard = ShardId(2);
     let data = divisible(&store);
     let resume = |snapshot, key| {
         data.log(shard).unwrap();
@@ -191,11 +192,13 @@ fn copying_and_removing_read_about_one_shard() {
     let export = |shard| data.export(shard).unwrap().map(|it| it.unwrap().len() - 1).sum::<usize>();
     // Indexes the log, as the maintenance thread would have.
     export(SHARD);
-    let (before, size) = (disk.bytes_read(), 100 * 4000);
+    let before = disk.bytes_read();
+    let size = 100 * 4000;
     assert_eq!(export(ShardId(2)), 102);
     assert!(disk.bytes_read() - before < size * 11 / 10, "{}", disk.bytes_read() - before);
     data.log(ShardId(2)).unwrap().forget().unwrap();
-    let (before, keys) = (disk.bytes_read(), store.len());
+    let before = disk.bytes_read();
+    let keys = store.len();
     data.clear(ShardId(2)).unwrap();
     assert_eq!(keys - store.len(), 102);
     // Each removal reads its record once more.
@@ -204,7 +207,9 @@ fn copying_and_removing_read_about_one_shard() {
 
 #[test]
 fn a_forced_replica_keeps_its_last_entries_and_makes_up_for_missed_splits() {
-    let (store, (me, lost)) = (open(), (crate::NodeId(1), crate::NodeId(9)));
+    let store = open();
+    let me = crate::NodeId(1);
+    let lost = crate::NodeId(9);
     let data = divisible(&store);
     let log = data.log(SHARD).unwrap();
     for (index, key) in (0..).zip(["1a", "3a", "5a", "7a", "1b"]) {
@@ -235,7 +240,9 @@ fn a_forced_replica_keeps_its_last_entries_and_makes_up_for_missed_splits() {
 #[test]
 fn a_replica_is_inconsistent_from_the_first_chunk_until_it_has_the_last_entry_in_any_chunk() {
     let on = |store: &KvStore| EngineStore::new(store.clone(), Arc::new(|_| SHARD));
-    let (leader, slower, store) = (on(&open()), on(&open()), open());
+    let leader = on(&open());
+    let slower = on(&open());
+    let store = open();
     let append = |data: &EngineStore, index: u64| {
         let mut batch = WriteBatch::new();
         let payload = Payload::Effects(batch.set(index.to_string(), vec![7; 1 << 20]));
@@ -255,8 +262,8 @@ fn a_replica_is_inconsistent_from_the_first_chunk_until_it_has_the_last_entry_in
         follower.begin_install(SHARD).unwrap().chunk(&first).unwrap();
         assert_eq!(until(), Some(3));
     }
-    let (mut chunks, mut install) =
-        (leader.export(SHARD).unwrap(), follower.begin_install(SHARD).unwrap());
+    let mut chunks = leader.export(SHARD).unwrap();
+    let mut install = follower.begin_install(SHARD).unwrap();
     install.chunk(&chunks.next().unwrap().unwrap()).unwrap();
     commit(&leader, 4);
     chunks.for_each(|chunk| install.chunk(&chunk.unwrap()).unwrap());

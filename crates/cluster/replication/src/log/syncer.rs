@@ -126,7 +126,8 @@ impl Syncer {
                 .name("aryavarth-raft-sync".into())
                 .spawn(move || serve(queue, &sync, &failed, &reporter))?
         };
-        let (waiting, thread) = (Mutex::new(Some(waiting)), Mutex::new(Some(thread)));
+        let waiting = Mutex::new(Some(waiting));
+        let thread = Mutex::new(Some(thread));
         Ok(Syncer(Arc::new(Shared { waiting, reporter, failed, thread })))
     }
 

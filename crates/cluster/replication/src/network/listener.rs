@@ -161,7 +161,8 @@ impl Listener {
             };
             let Ok(Some(parcel)) = parcel else { return };
             for request in parcel.requests {
-                let (id, answers) = (request.id, answers.clone());
+                let id = request.id;
+                let answers = answers.clone();
                 // If the stream broke, the peer sends the request again.
                 let respond = move |answer| _ = answers.send(proto::Answer { id, ..answer });
                 self.answer(request, Box::new(respond));

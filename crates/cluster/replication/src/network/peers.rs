@@ -313,14 +313,16 @@ impl Peers {
             })))
         };
         let link = |load| Link::start(self.dial(node, address, load), self.signer(node), timeouts);
-        let (urgent, entries) = (link(Load::Light), link(Load::Heavy));
+        let urgent = link(Load::Light);
+        let entries = link(Load::Heavy);
         Ok(Peer { address: address.to_owned(), urgent, entries, bulk: bulk()?, snapshots: bulk()? })
     }
 
     /// Creates connections to `node` while this node runs.
     fn dial(&self, node: NodeId, address: &str, load: Load) -> Dial {
         // Weak, because the links are part of `Shared`.
-        let (shared, address) = (Arc::downgrade(&self.0), address.to_owned());
+        let shared = Arc::downgrade(&self.0);
+        let address = address.to_owned();
         Box::new(move || Peers(shared.upgrade()?).client(node, &address, load).ok())
     }
 
@@ -409,7 +411,8 @@ impl Peers {
 
 /// The error for a failed call.
 pub(crate) fn failure(address: &str, status: &Status) -> Error {
-    let (address, cause) = (address.to_owned(), describe(status));
+    let address = address.to_owned();
+    let cause = describe(status);
     match Refusal::from_status(status).or_else(|| causes(status).find_map(refused_handshake)) {
         Some(refusal) => Error::Refused(refusal),
         None if causes(status).any(|cause| cause.is::<ConnectError>()) => {

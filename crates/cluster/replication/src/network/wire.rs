@@ -67,18 +67,22 @@ pub(crate) fn request(
             })
         }
         Body::Heartbeat { matched, committed } => {
-            let (matched, committed) = (matched.map(id), committed.map(id));
+            let matched = matched.map(id);
+            let committed = committed.map(id);
             request::Body::Heartbeat(proto::HeartbeatRequest { matched, committed })
         }
         Body::TakeOver => request::Body::TakeOver(proto::Empty {}),
     };
-    let (shard, from, term) = (u32::from(shard.0), request.from.0, request.term.0);
+    let shard = u32::from(shard.0);
+    let from = request.from.0;
+    let term = request.term.0;
     let lease_ms = request.lease.as_millis() as u32;
     Ok(proto::Request { shard, from, term, lease_ms, body: Some(body), ..Default::default() })
 }
 
 pub(crate) fn to_request(request: proto::Request) -> Result<Request, Malformed> {
-    let (from, term) = (NodeId(request.from), Term(request.term));
+    let from = NodeId(request.from);
+    let term = Term(request.term);
     let lease = Duration::from_millis(request.lease_ms.into());
     let vote = |ballot, vote: proto::VoteRequest| Body::Vote {
         ballot,
@@ -90,7 +94,8 @@ pub(crate) fn to_request(request: proto::Request) -> Result<Request, Malformed> 
         request::Body::Vote(request) => vote(Ballot::Vote, request),
         request::Body::TransferVote(request) => vote(Ballot::Transfer, request),
         request::Body::Append(append) => {
-            let (previous, committed) = (append.previous.map(to_id), append.committed.map(to_id));
+            let previous = append.previous.map(to_id);
+            let committed = append.committed.map(to_id);
             let entries = append.entries.into_iter().map(to_entry);
             let entries = entries.collect::<Result<Vec<_>, _>>()?;
             check_order(previous, &entries, term)?;
@@ -293,7 +298,8 @@ mod tests {
 
     #[test]
     fn requests_survive_their_encoding() {
-        let (early, late) = (Some(EntryId::new(1, 2)), Some(EntryId::new(3, 4)));
+        let early = Some(EntryId::new(1, 2));
+        let late = Some(EntryId::new(3, 4));
         let ballots = [Ballot::PreVote, Ballot::Vote, Ballot::Transfer];
         let votes = ballots.map(|ballot| Body::Vote { ballot, last: late, committed: early });
         let heartbeat = Body::Heartbeat { matched: late, committed: early };

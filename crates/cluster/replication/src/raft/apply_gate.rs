@@ -259,7 +259,8 @@ async fn apply_now(
     if let Some(applied) = apply_inline(log.as_ref(), up_to, work) {
         return applied;
     }
-    let (log, is_large) = (Arc::clone(log), work > APPLIED_INLINE);
+    let log = Arc::clone(log);
+    let is_large = work > APPLIED_INLINE;
     let applied = runtime::blocking(move || {
         let _large = is_large.then(|| LARGE.write());
         let applied = log.apply(up_to);
@@ -360,7 +361,8 @@ mod tests {
 
     #[tokio::test]
     async fn no_entry_is_applied_while_a_snapshot_is_received() {
-        let (gate, log) = (Arc::new(Gate::default()), log_of(9));
+        let gate = Arc::new(Gate::default());
+        let log = log_of(9);
         gate.apply(&log, EntryIndex(2), 1).await.unwrap();
         drop(gate.lock_records().unwrap());
         let permit = gate.begin_snapshot(Term(1), EntryIndex(6)).await.unwrap();
@@ -427,7 +429,8 @@ mod tests {
     #[tokio::test]
     async fn the_thread_of_the_groups_does_not_wait_for_old_records() {
         let store = SimStore::new(ShardId(1));
-        let (gate, log) = (Gate::default(), store.node_store().log(ShardId(1)).unwrap());
+        let gate = Gate::default();
+        let log = store.node_store().log(ShardId(1)).unwrap();
         let mut batch = WriteBatch::new();
         (0..100).for_each(|number: u32| _ = batch.set(number.to_be_bytes(), [0; 500]));
         for index in 0..2 {
@@ -442,7 +445,8 @@ mod tests {
 
     #[tokio::test]
     async fn locked_records_delay_entries_and_snapshots() {
-        let (gate, log) = (Arc::new(Gate::default()), log_of(3));
+        let gate = Arc::new(Gate::default());
+        let log = log_of(3);
         let lock = gate.lock_records().unwrap();
         let applying = gate.apply(&log, EntryIndex(1), 1);
         tokio::pin!(applying);
@@ -477,7 +481,8 @@ mod tests {
     /// older entries after newer ones.
     #[tokio::test]
     async fn a_sealed_gate_rejects_all_writes() {
-        let (gate, log) = (Arc::new(Gate::default()), log_of(9));
+        let gate = Arc::new(Gate::default());
+        let log = log_of(9);
         gate.apply(&log, EntryIndex(2), 1).await.unwrap();
         let permit = gate.begin_snapshot(Term(1), EntryIndex(6)).await.unwrap();
         gate.seal();

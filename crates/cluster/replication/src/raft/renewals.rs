@@ -33,17 +33,20 @@ pub(crate) struct Renewer {
 
 impl Renewer {
     pub fn new(context: &NodeContext, served: &ServedReplicas) -> Renewer {
-        let (node, timing) = (context.node, context.timing);
+        let node = context.node;
+        let timing = context.timing;
         Renewer { node, timing, served: served.clone(), idle: context.idle.clone() }
     }
 
     pub fn send_all(&self) {
-        let (sent, lease) = (Time::from(Moment::now()), self.timing.lease());
+        let sent = Time::from(Moment::now());
+        let lease = self.timing.lease();
         for (to, due) in self.idle.due_renewals(sent, lease / 2..lease * NOTABLE_LEASES) {
             let peer = due.iter().find_map(|(shard, _)| self.served.get(*shard)?.peer(to));
             let Some(peer) = peer else { continue };
             for groups in due.chunks(TOGETHER).map(<[_]>::to_vec) {
-                let (request, renewer) = (self.request(&groups), self.clone());
+                let request = self.request(&groups);
+                let renewer = self.clone();
                 let on_answer = move |answer: Option<proto::Answer>| {
                     if let Some(answer) = answer {
                         renewer.note_answer(to, &groups, sent, &answer);
@@ -95,8 +98,8 @@ impl Renewer {
 impl Listener {
     /// Returns a bit for each renewal that is accepted.
     pub fn renew(&self, request: &proto::Request, renewals: &proto::Renewals) -> u64 {
-        let (leader, lease) =
-            (NodeId(request.from), Duration::from_millis(request.lease_ms.into()));
+        let leader = NodeId(request.from);
+        let lease = Duration::from_millis(request.lease_ms.into());
         if self.identity_headers.roster.is_excluded(leader) {
             return 0;
         }

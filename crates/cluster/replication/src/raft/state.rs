@@ -203,7 +203,8 @@ impl State {
     }
 
     pub fn leadership(&self) -> Leadership {
-        let (term, leader) = (self.raft.term(), status::leader(&self.raft));
+        let term = self.raft.term();
+        let leader = status::leader(&self.raft);
         Leadership { term, role: self.role(), leader, ready: self.is_ready() }
     }
 

@@ -74,8 +74,8 @@ mod tests {
             let bytes = [1, 7, 0, 0, 0, 0, 0, 0, 0, node, 0, 0, 0, 0, 0, 0, 0, won];
             assert_eq!((encode(vote), decode(&bytes)), (bytes, Some(vote)));
             assert_eq!(encode_with_lease(vote, USUAL_LEASE), bytes);
-            let (lease, longer) =
-                (Duration::from_millis(258), [&bytes[..], &[2, 1, 0, 0]].concat());
+            let lease = Duration::from_millis(258);
+            let longer = [&bytes[..], &[2, 1, 0, 0]].concat();
             assert_eq!(encode_with_lease(vote, lease), longer);
             assert_eq!(decode_with_lease(&longer), Some((vote, lease)));
         }

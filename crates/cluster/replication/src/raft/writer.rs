@@ -83,7 +83,8 @@ impl Writer {
     }
 
     async fn run(&mut self) -> Result<()> {
-        let (mut writes, mut deliveries) = (Vec::new(), Vec::new());
+        let mut writes = Vec::new();
+        let mut deliveries = Vec::new();
         let mut reads = FuturesUnordered::new();
         loop {
             {

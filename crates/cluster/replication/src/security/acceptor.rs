@@ -116,7 +116,8 @@ impl Incoming {
         }
         let credentials = Arc::clone(&self.credentials);
         let has_sent = Arc::new(AtomicBool::new(false));
-        let (sent, timeout) = (Arc::clone(&has_sent), self.handshake_timeout);
+        let sent = Arc::clone(&has_sent);
+        let timeout = self.handshake_timeout;
         let handshake = self.handshakes.spawn(async move {
             let secured = async {
                 tcp.readable().await?;

@@ -436,7 +436,8 @@ mod tests {
 
     #[test]
     fn a_member_is_accepted() {
-        let (one, two) = (identity_headers(1), identity_headers(2));
+        let one = identity_headers(1);
+        let two = identity_headers(2);
         assert_eq!(call(&one, 2, &two), Ok(one.identity));
         assert_eq!(call(&one, 0, &two), Ok(one.identity));
     }

@@ -87,7 +87,8 @@ impl Host {
     pub fn new(seed: u64, shown: Duration, rate: u32, pace: Pace) -> Host {
         install_simulated_clock(|| Host::current().map(|host| host.now()));
         let clock = Clock { at: Instant::now(), shown, rate };
-        let (sleepers, tasks) = (Vec::new(), Vec::new());
+        let sleepers = Vec::new();
+        let tasks = Vec::new();
         let random = Random::new(seed);
         let state = State {
             clock,

@@ -200,10 +200,12 @@ impl SimNetwork {
     /// Sends one direction of a pipe from the current host, and returns the messages as they arrive.
     /// After a lost message, the pipe is silent.
     fn carry(&self, route: SimMessage, mut sent: Messages) -> Messages {
-        let (network, (arriving, mut arrived)) = (self.clone(), mpsc::channel(PARTS));
+        let network = self.clone();
+        let (arriving, mut arrived) = mpsc::channel(PARTS);
         runtime::spawn(async move {
             while let Some(body) = sent.next().await {
-                let (checksum, bytes) = (crc32c::crc32c(&body), body.len());
+                let checksum = crc32c::crc32c(&body);
+                let bytes = body.len();
                 if !network.travel(SimMessage { checksum, bytes, ..route }).await {
                     return arriving.closed().await;
                 }
@@ -318,7 +320,8 @@ impl SimRoute {
         };
         let is_shared = matches!(request.body, Some(request::Body::Renewals(_)));
         let shard = Listener::shard(request.shard).filter(|_| !is_shared);
-        let (checksum, bytes) = (crc32c::crc32c(&request.encode_to_vec()), request.encoded_len());
+        let checksum = crc32c::crc32c(&request.encode_to_vec());
+        let bytes = request.encoded_len();
         let message =
             SimMessage { from: self.from, to: self.to, connection, kind, shard, checksum, bytes };
         let waiting = Waiting(Arc::new(Mutex::new(Host::current().zip(Some(on_answer)))));
@@ -342,7 +345,8 @@ impl SimRoute {
             });
         }
         if let Some(breaks) = delivery.breaks.or((kind == Kind::Append).then_some(timeout)) {
-            let (network, mut queued) = (self.network.clone(), delivery.queued);
+            let network = self.network.clone();
+            let mut queued = delivery.queued;
             tokio::spawn(async move {
                 while !queued.is_zero() && network.0.model.is_narrow(&message) {
                     let step = queued.min(Duration::from_secs(1));
@@ -364,7 +368,8 @@ impl Inbox {
         request: proto::Request,
         waiting: Waiting,
     ) {
-        let (network, listener) = (network.clone(), self.listener.clone());
+        let network = network.clone();
+        let listener = self.listener.clone();
         self.host.spawn(async move {
             let (respond, answer) = oneshot::channel();
             listener.answer(request, Box::new(move |answer| _ = respond.send(answer)));
@@ -388,7 +393,8 @@ impl Inbox {
 /// The connection for snapshots and forwarded messages.
 impl SimRoute {
     fn message(&self, kind: Kind, shard: Option<ShardId>, bytes: &[u8]) -> SimMessage {
-        let (from, checksum) = (self.from, crc32c::crc32c(bytes));
+        let from = self.from;
+        let checksum = crc32c::crc32c(bytes);
         SimMessage {
             from,
             to: self.to,
@@ -473,8 +479,8 @@ impl SimRoute {
 
     pub async fn open_pipe(&self, outgoing: Messages) -> Result<Messages, Status> {
         let network = self.network.clone();
-        let (forth, back) =
-            (self.message(Kind::Piped, None, &[]), self.back(Kind::Piped, None, &[]));
+        let forth = self.message(Kind::Piped, None, &[]);
+        let back = self.back(Kind::Piped, None, &[]);
         let arriving = network.carry(forth, outgoing);
         let accept = |listener: Listener| async move {
             Ok(network.carry(back, listener.accept_pipe(arriving)?))

@@ -54,12 +54,14 @@ impl Inlet {
         id: u64,
         permit: SnapshotPermit,
     ) -> Result<Inlet, Status> {
-        let (store, shard) = (Arc::clone(&replica.store), replica.shard);
+        let store = Arc::clone(&replica.store);
+        let shard = replica.shard;
         let incoming = blocking(move || {
             let mut install = store.begin_install(shard)?;
             Ok(Incoming { chunks: install.resume(id)?, install, permit, partial: Vec::new() })
         });
-        let (incoming, replica) = (incoming.await?, Arc::clone(replica));
+        let incoming = incoming.await?;
+        let replica = Arc::clone(replica);
         tracing::debug!(%shard, first_chunk = incoming.chunks, "receiving a snapshot");
         let (inputs, mut queued) = mpsc::channel(INPUTS);
         runtime::spawn(async move {

@@ -36,7 +36,8 @@ pub(super) fn start(
     replica: &Arc<Replica>,
     split_off: BTreeSet<ShardId>,
 ) -> Result<mpsc::Receiver<Read>> {
-    let (store, shard) = (Arc::clone(&replica.store), replica.shard);
+    let store = Arc::clone(&replica.store);
+    let shard = replica.shard;
     let chunks = store.export(shard)?.zip(0..).map(move |(records, number)| {
         Ok(Read::Chunk(wire::chunk(number, &records?).encode_to_vec().into()))
     });

@@ -89,7 +89,8 @@ impl Listener {
         head: &Head,
         sent: &proto::SnapshotHead,
     ) -> Result<Option<Inlet>, Status> {
-        let (shard, base) = (replica.shard, head.base);
+        let shard = replica.shard;
+        let base = head.base;
         let last = replica.transfers.incoming.lock().clone();
         match last {
             Some(inlet) if inlet.receives(sent.id) => return Ok(Some(inlet)),

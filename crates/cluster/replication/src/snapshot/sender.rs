@@ -55,7 +55,8 @@ pub(crate) async fn send_snapshot(replica: Arc<Replica>, peer: Arc<Peer>, ticket
     // A leader that needs this follower for its majority steps down during a break, and is elected
     // again after it.
     let Some(outgoing) = outgoing else { return };
-    let (limit, mark) = (outgoing.timeout(), (outgoing.head.id, outgoing.rounds));
+    let limit = outgoing.timeout();
+    let mark = (outgoing.head.id, outgoing.rounds);
     replica.transfers.suspended.lock().insert(ticket.to, outgoing);
     let mut leadership = replica.leadership.clone();
     let stopped = async { while leadership.changed().await.is_ok() {} };
@@ -77,7 +78,8 @@ async fn send(
     let Some(outgoing) = outgoing else { return Response::Refused };
     outgoing.head.term = ticket.term.0;
     let progress = replica.transfers.begin(ticket.to, outgoing.base.index);
-    let (mut furthest, mut broken_since) = (0, None);
+    let mut furthest = 0;
+    let mut broken_since = None;
     loop {
         if outgoing.confirmed_bytes() > furthest {
             (furthest, broken_since) = (outgoing.confirmed_bytes(), None);
@@ -190,7 +192,8 @@ impl Outgoing {
         let ends = !only_asks && self.reader.is_none() && self.unconfirmed.is_empty();
         // An installation may remove many records. Keep-alive messages detect a dead connection.
         let within = if ends { self.idle.saturating_mul(1_000) } else { self.idle };
-        let (begun, goal) = (Instant::now(), self.idle / 8);
+        let begun = Instant::now();
+        let goal = self.idle / 8;
         let (parts, queued) = mpsc::channel(2);
         let feed = async {
             put(&parts, Part::Head(self.head.clone())).await;
@@ -229,7 +232,9 @@ impl Outgoing {
         &mut self,
         parts: &mpsc::Sender<proto::SnapshotPart>,
     ) -> Result<(), Status> {
-        let (mut place, mut offset, mut sent) = (0, self.position.offset as usize, 0);
+        let mut place = 0;
+        let mut offset = self.position.offset as usize;
+        let mut sent = 0;
         let kept = self.unconfirmed.front().map_or(0, Bytes::len);
         assert!(offset <= kept, "a chunk is kept until the follower has confirmed all of it");
         while sent < self.round_bytes {
@@ -245,7 +250,8 @@ impl Outgoing {
                 continue;
             };
             let end = chunk.len().min(offset + PIECE);
-            let (data, ends_chunk) = (chunk.slice(offset..end), end == chunk.len());
+            let data = chunk.slice(offset..end);
+            let ends_chunk = end == chunk.len();
             let chunk = self.position.chunk + place as u64;
             let start = Some(SnapshotPosition { chunk, offset: offset as u64 });
             sent += data.len();

@@ -28,7 +28,8 @@ pub enum Urgency {
 
 impl Urgency {
     pub(crate) fn of_snapshots(leader: &Replica) -> Urgency {
-        let (state, now) = (leader.state(), Moment::now());
+        let state = leader.state();
+        let now = Moment::now();
         let raft = &state.raft;
         let committed = raft.last_committed().map_or(0, |id| id.index.0);
         let is_sound = |node: NodeId| {

@@ -54,12 +54,15 @@ impl Link {
 
     /// From now on `from` reaches `to` over this link.
     async fn connect(self: &Arc<Self>, from: &Process, to: NodeId, address: String) {
-        let (link, listener) = (Arc::clone(self), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let link = Arc::clone(self);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         from.node().roster().set_address(to, listener.local_addr().unwrap().to_string());
         tokio::spawn(async move {
             while let Ok((near, _)) = listener.accept().await {
                 let Ok(far) = TcpStream::connect(&address).await else { continue };
-                let (link, near, far) = (Arc::clone(&link), near.into_split(), far.into_split());
+                let link = Arc::clone(&link);
+                let near = near.into_split();
+                let far = far.into_split();
                 tokio::spawn(async move {
                     let answered = AtomicU64::new(0);
                     let forth = link.carry(near.0, far.1, &link.carried);
@@ -72,7 +75,8 @@ impl Link {
     async fn carry(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf, count: &AtomicU64) {
         let (sent, mut arriving) = mpsc::unbounded_channel();
         let read = async move {
-            let (mut bytes, mut all) = (vec![0; 16 << 10], 0);
+            let mut bytes = vec![0; 16 << 10];
+            let mut all = 0;
             while let Ok(length @ 1..) = from.read(&mut bytes).await
                 && all < self.lifetime
                 && !self.is_down()

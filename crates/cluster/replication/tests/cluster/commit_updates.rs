@@ -10,7 +10,8 @@ use crate::harness::{Cluster, Process, TIMEOUT, batch, eventually};
 /// heartbeat interval.
 fn slow(heartbeat: Duration) -> Timing {
     let heartbeat = u64::try_from(heartbeat.as_millis()).unwrap();
-    let (election_min, election_max) = (3 * heartbeat, 4 * heartbeat);
+    let election_min = 3 * heartbeat;
+    let election_max = 4 * heartbeat;
     Timing { heartbeat, election_min, election_max, ..Timing::quick() }
 }
 

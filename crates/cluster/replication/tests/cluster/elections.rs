@@ -148,7 +148,8 @@ async fn a_leadership_transfer_needs_no_election_timeout() {
     let old = cluster.processes[leader].group();
     let next = &cluster.processes[(leader + 1) % 3];
     let before = Instant::now();
-    let (transferring, to) = (old.clone(), next.id());
+    let transferring = old.clone();
+    let to = next.id();
     cluster.processes[leader].run(async move { transferring.transfer(to).await }).await.unwrap();
     eventually(|| next.group().is_leader().then_some(())).await.expect("it leads");
     assert_took(before, 0..=TAKEOVER);
@@ -171,7 +172,8 @@ async fn a_leader_continues_after_a_failed_transfer() {
     let term = old.group().status().leadership.term;
     cluster.cut(others[0], &[old, others[1]]);
     let before = Instant::now();
-    let (group, to) = (old.group(), others[0].id());
+    let group = old.group();
+    let to = others[0].id();
     let refused = old.run(async move { group.transfer(to).await }).await;
     assert!(matches!(refused, Err(Error::TransferTimedOut { node }) if node == to), "{refused:?}");
     let leads = eventually(|| old.group().is_leader().then_some(())).await;
@@ -322,7 +324,8 @@ async fn a_replica_reports_that_a_full_disk_stopped_it() {
     cluster.put("k", "1").await;
     let process = &cluster.processes[0];
     process.store.fill_disk();
-    let (group, value) = (process.group(), "x".repeat(200));
+    let group = process.group();
+    let value = "x".repeat(200);
     for key in 0..10_000 {
         if group.propose(batch(&key.to_string(), &value), Basis::Anything).await.is_err() {
             break;

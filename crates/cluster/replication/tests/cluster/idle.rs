@@ -18,7 +18,8 @@ async fn idle_cluster(groups: u16) -> Cluster {
     }
     let members: Vec<_> = cluster.processes.iter().map(|it| (it.id(), it.address())).collect();
     for process in cluster.processes.iter().rev() {
-        let (node, members) = (process.node(), members.clone());
+        let node = process.node();
+        let members = members.clone();
         let create = async move {
             for shard in (1..=groups).map(ShardId) {
                 let group = node.create_group(shard).await.unwrap();

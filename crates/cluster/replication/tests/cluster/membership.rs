@@ -9,7 +9,8 @@ use crate::harness::{Cluster, SHARD, batch, eventually, role, wait_caught_up};
 
 async fn grow(cluster: &mut Cluster, number: u8) {
     let joining = cluster.add(number).await;
-    let (node, address) = (joining.id(), joining.address());
+    let node = joining.id();
+    let address = joining.address();
     let leader = &cluster.processes[cluster.leader().await];
     let group = leader.group();
     let voters = cluster.voters();
@@ -65,8 +66,8 @@ async fn a_group_of_one_grows_to_three_and_loses_its_first_node() {
 async fn only_voters_vote_and_only_the_leader_changes_members() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    let (lead, follow) =
-        (cluster.processes[leader].group(), cluster.processes[(leader + 1) % 3].group());
+    let lead = cluster.processes[leader].group();
+    let follow = cluster.processes[(leader + 1) % 3].group();
     let stranger = [NodeId(1), NodeId(9)].into();
     let refused = lead.set_voters(&stranger).await;
     assert!(matches!(refused, Err(Error::Change { .. })), "{refused:?}");
@@ -89,7 +90,9 @@ async fn a_replica_that_returns_empty_votes_as_before() {
     cluster.add(4).await;
     let [leader, behind, back, fourth] = &cluster.processes[..] else { unreachable!() };
     cluster.cut(behind, &[leader, fourth]);
-    let (group, node, address) = (leader.group(), fourth.id(), fourth.address());
+    let group = leader.group();
+    let node = fourth.id();
+    let address = fourth.address();
     let voters: BTreeSet<NodeId> = [leader.id(), behind.id(), fourth.id()].into();
     let moved = leader.run(async move {
         group.add_learner(node, &address).await?;
@@ -125,7 +128,9 @@ async fn the_next_leader_completes_a_membership_change() {
     cluster.processes.rotate_left(first);
     cluster.add(4).await;
     let [old, next, leaving, joining] = &cluster.processes[..] else { unreachable!() };
-    let (group, node, address) = (old.group(), joining.id(), joining.address());
+    let group = old.group();
+    let node = joining.id();
+    let address = joining.address();
     let voters: BTreeSet<NodeId> = [old.id(), next.id(), joining.id()].into();
     let wanted = voters.clone();
     let begun = old.run(async move {
@@ -137,7 +142,8 @@ async fn the_next_leader_completes_a_membership_change() {
         Ok::<_, Error>(polled.is_err())
     });
     assert!(begun.await.unwrap(), "the change takes longer than no time");
-    let (to, group) = (next.id(), old.group());
+    let to = next.id();
+    let group = old.group();
     old.run(async move { group.transfer(to).await }).await.unwrap();
     eventually(|| next.group().is_leader().then_some(())).await.expect("it leads");
     let role = || {

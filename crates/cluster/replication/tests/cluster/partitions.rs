@@ -73,9 +73,11 @@ async fn a_restarted_follower_respects_the_lease_of_its_leader() {
     for _ in 0..3 {
         cluster.put("k", "1").await;
         let leader = cluster.leader().await;
-        let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
+        let first = (leader + 1) % 3;
+        let second = (leader + 2) % 3;
         cluster.cut(&cluster.processes[leader], &[&cluster.processes[first]]);
-        let (lead, rival) = (cluster.processes[leader].group(), cluster.processes[first].group());
+        let lead = cluster.processes[leader].group();
+        let rival = cluster.processes[first].group();
         tokio::time::sleep(Duration::from_millis(600)).await;
         let (config, store) = cluster.kill(second);
         cluster.start_node(config, store).await;

@@ -19,7 +19,8 @@ async fn start(config: NodeConfig) -> Process {
 }
 
 async fn hello(from: &Process, to: &Process) -> Result<aryavarth_replication::Identity, Error> {
-    let (node, address) = (from.node(), to.address());
+    let node = from.node();
+    let address = to.address();
     from.run(async move { node.hello(&address).await }).await
 }
 
@@ -217,7 +218,8 @@ fn certificates() -> (Tls, Tls) {
             key: PrivateKeyDer::try_from(key.serialize_der()).unwrap(),
         }
     };
-    let (ours, theirs) = (authority(), authority());
+    let ours = authority();
+    let theirs = authority();
     let mut foreign = issue(&theirs);
     // It believes our authority, but its own certificate is of another one.
     foreign.authorities = vec![ours.der().clone()];
@@ -256,7 +258,8 @@ async fn connections_leave_from_the_nodes_own_address() {
             .lines()
             .filter_map(|line| {
                 let mut words = line.split_whitespace().skip(1);
-                let (local, remote) = (words.next()?, words.next()?);
+                let local = words.next()?;
+                let remote = words.next()?;
                 (remote.ends_with(&port) && words.next()? == "01").then(|| local.to_owned())
             })
             .collect();

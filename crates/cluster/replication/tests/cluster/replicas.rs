@@ -140,7 +140,8 @@ fn open(disk: SimDisk, open: Arc<Mutex<BTreeSet<ShardId>>>) -> Node {
         })
     });
     let data = EngineStore::new(store.clone(), owner).with_splits(listener, extent).unwrap();
-    let (incoming, mixed) = (BTreeMap::new(), BTreeMap::new());
+    let incoming = BTreeMap::new();
+    let mixed = BTreeMap::new();
     Node { disk, store: ManuallyDrop::new(store), data, open, incoming, mixed }
 }
 
@@ -165,7 +166,8 @@ impl Node {
         let applied: Vec<_> =
             self.data.shards().into_iter().map(|shard| (shard, self.applied(shard))).collect();
         self.cut_off();
-        let (open_before, mixed) = (Arc::clone(&self.open), std::mem::take(&mut self.mixed));
+        let open_before = Arc::clone(&self.open);
+        let mixed = std::mem::take(&mut self.mixed);
         *self = open(self.disk.crashed_image(CrashPlan::KillProcess), open_before);
         self.mixed = mixed;
         // Raft finds out again what is committed.
@@ -276,8 +278,10 @@ impl World {
         if !node.has(shard) || node.incoming.contains_key(&shard) {
             return None;
         }
-        let (log, committed) = (node.data.log(shard).unwrap(), &self.committed[&shard]);
-        let (last, applied) = (log.state().last?, log.state().applied?);
+        let log = node.data.log(shard).unwrap();
+        let committed = &self.committed[&shard];
+        let last = log.state().last?;
+        let applied = log.state().applied?;
         let has = |id: &EntryId| *id == applied || holds(log.as_ref(), *id);
         let most = committed.len().min(last.index.0 as usize + 1);
         let common = committed[..most].iter().rposition(|(id, ..)| has(id)).unwrap();

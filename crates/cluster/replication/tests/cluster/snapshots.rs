@@ -30,7 +30,8 @@ async fn a_new_node_catches_up_by_snapshot_during_writes() {
         assert!(process.group().status().held() < 10);
     }
     let joining = cluster.add(4).await;
-    let (node, address) = (joining.id(), joining.address());
+    let node = joining.id();
+    let address = joining.address();
     let place = cluster.leader().await;
     let group = cluster.processes[place].group();
     let writer = {
@@ -131,7 +132,8 @@ async fn a_snapshot_contains_the_newest_members() {
     let (config, store) = cluster.kill((leader + 1) % 3);
     // While it is away, a fourth node gets a vote; the change is purged everywhere.
     let joining = cluster.add(4).await;
-    let (node, address) = (joining.id(), joining.address());
+    let node = joining.id();
+    let address = joining.address();
     let place = cluster.leader().await;
     let group = cluster.processes[place].group();
     let mut voters = cluster.voters();
@@ -185,7 +187,8 @@ async fn a_new_replica_does_not_need_the_corrupt_entries_of_the_only_voter() {
     cluster.start_node(config, store).await;
     cluster.put("other", "1").await;
     let joining = cluster.add(4).await;
-    let (node, address) = (joining.id(), joining.address());
+    let node = joining.id();
+    let address = joining.address();
     let group = cluster.processes[0].group();
     let grown = cluster.processes[0].run(async move {
         group.add_learner(node, &address).await?;

@@ -174,7 +174,8 @@ impl<'b> Reader<'b> {
     }
 
     pub fn address(&mut self) -> Result<Address> {
-        let (host, port) = (self.text()?, self.u16()?);
+        let host = self.text()?;
+        let port = self.u16()?;
         Address::new(host, port).map_err(|_| self.malformed("invalid address"))
     }
 

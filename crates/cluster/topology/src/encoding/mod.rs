@@ -42,7 +42,8 @@ impl Topology {
     pub fn decode(bytes: &[u8]) -> Result<Topology> {
         let what = "a topology";
         let mut reader = Reader::new(bytes, what);
-        let (version, kind) = (reader.u8()?, reader.u8()?);
+        let version = reader.u8()?;
+        let kind = reader.u8()?;
         if version == 0 || kind != KIND {
             return Err(reader.malformed("not a topology"));
         }

@@ -29,7 +29,8 @@ fn the_bytes_of_a_topology() {
     let mut topology = alone(1, 3);
     let leader = Some(NodeId(1));
     topology.apply(&Change::PinLeader { shard: ShardId(1), leader }).unwrap();
-    let (name, value) = ("a".to_owned(), Some("b".to_owned()));
+    let name = "a".to_owned();
+    let value = Some("b".to_owned());
     topology.apply(&Change::SetSetting { name, value }).unwrap();
     let fields = [
         "0154",                         // version, kind

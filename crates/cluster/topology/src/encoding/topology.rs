@@ -77,7 +77,8 @@ pub(super) fn read(reader: &mut Reader<'_>, version: u8) -> Result<Topology> {
 }
 
 fn open_shards(reader: &mut Reader<'_>, most: ShardCount) -> Result<ShardMap> {
-    let (mut shards, mut last) = (Sharding::Growing(most).first(), ShardId(1));
+    let mut shards = Sharding::Growing(most).first();
+    let mut last = ShardId(1);
     reader.each(|reader| {
         let shard = ShardId(reader.u16()?);
         if shard <= last || shard.0 > most.get() {
@@ -119,7 +120,8 @@ fn group(reader: &mut Reader<'_>) -> Result<Replicas> {
 fn settings(reader: &mut Reader<'_>) -> Result<BTreeMap<String, String>> {
     let mut settings = BTreeMap::new();
     reader.each(|reader| {
-        let (name, value) = (reader.text()?.to_owned(), reader.text()?.to_owned());
+        let name = reader.text()?.to_owned();
+        let value = reader.text()?.to_owned();
         in_order(reader, &settings, &name)?;
         settings.insert(name, value);
         Ok(())

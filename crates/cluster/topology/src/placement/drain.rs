@@ -31,7 +31,8 @@ pub fn check_drain(topology: &Topology, node: NodeId) -> Result<()> {
     let gone = topology.nodes_in(NodeState::Gone);
     let groups = topology.groups().zip(wanted(&without).into_values());
     let losses = groups.filter_map(|((shard, group), wanted)| {
-        let (now, left) = (copies(topology, shard, group, &gone), (&wanted - &gone).len());
+        let now = copies(topology, shard, group, &gone);
+        let left = (&wanted - &gone).len();
         (left < now).then_some((left, shard, now))
     });
     // If several groups would lose as much, a shard is reported rather than the meta group.

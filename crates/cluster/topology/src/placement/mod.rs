@@ -141,7 +141,8 @@ impl Plan {
         let draining = topology.nodes_in(NodeState::Draining);
         let unforced = &draining - &topology.forced_drains();
         for (index, (shard, group)) in topology.groups().enumerate() {
-            let (outcome, factor) = (group.outcome(), topology.factor_of(shard));
+            let outcome = group.outcome();
+            let factor = topology.factor_of(shard);
             let find = |id| plan.nodes.binary_search_by_key(id, |node| node.id).ok();
             let before: Vec<usize> = outcome.iter().filter_map(find).collect();
             let mut gone = &outcome & &gone;
@@ -230,7 +231,8 @@ impl Plan {
     fn balance_nodes(&mut self) -> bool {
         let mut lightest_first: Vec<usize> = (0..self.nodes.len()).collect();
         lightest_first.sort_by_key(|&node| self.rank(node));
-        let (mut is_done, mut has_moved) = (vec![false; self.nodes.len()], false);
+        let mut is_done = vec![false; self.nodes.len()];
+        let mut has_moved = false;
         while let Some(&from) = lightest_first.iter().rfind(|&&node| !is_done[node]) {
             let Some((group, to)) = self.relief(from, &lightest_first) else {
                 is_done[from] = true;
@@ -283,7 +285,8 @@ impl Plan {
     /// How badly the zone of a node suits a group, instead of the voter `replaced`: 2 for each other
     /// voter in that zone, and 1 if no voter is in the zone for leaders.
     fn misfit(&self, group: usize, node: usize, replaced: Option<usize>) -> usize {
-        let (planned, zone) = (&self.groups[group], self.nodes[node].zone);
+        let planned = &self.groups[group];
+        let zone = self.nodes[node].zone;
         let others = planned.voters.iter().filter(|&&other| Some(other) != replaced);
         let count = |zone| others.clone().filter(|&&it| self.nodes[it].zone == zone).count();
         let lacks_leader = planned.leader_zone.is_some_and(|it| it != zone && count(it) == 0);

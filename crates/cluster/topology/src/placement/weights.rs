@@ -48,7 +48,8 @@ impl Weights {
     }
 
     pub fn recorded(topology: &Topology, quantity: Quantity) -> Weights {
-        let (map, text) = (topology.shards(), topology.settings().get(quantity.setting()));
+        let map = topology.shards();
+        let text = topology.settings().get(quantity.setting());
         text.and_then(|text| Weights::parse(text, map)).unwrap_or_else(|| Weights::even(map))
     }
 

@@ -22,7 +22,8 @@ struct Shares {
 
 impl Shares {
     fn of(topology: &Topology) -> Shares {
-        let (shards, mut nodes) = (Weights::recorded(topology, Quantity::Bytes), BTreeMap::new());
+        let shards = Weights::recorded(topology, Quantity::Bytes);
+        let mut nodes = BTreeMap::new();
         for (shard, group) in topology.groups() {
             for node in group.outcome() {
                 *nodes.entry(node).or_default() += shards.of(shard);

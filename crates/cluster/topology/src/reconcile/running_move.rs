@@ -102,7 +102,8 @@ impl RunningMove<'_> {
 
     /// The next step of aborting.
     fn abort(&self) -> Step {
-        let (shard, step) = (self.shard, self.step.clone());
+        let shard = self.shard;
+        let step = self.step.clone();
         match self.observation.learners.first() {
             Some(&node) => Step::RemoveLearner { shard, node },
             None => Step::Log(Change::AbortMove { shard, step }),
@@ -129,7 +130,8 @@ impl RunningMove<'_> {
             shards.filter(|observation| observation.leader == node).count()
         };
         let leaves = |node| !self.view.stays(node);
-        let (topology, zone) = (self.view.topology, self.view.topology.leader_zone());
+        let topology = self.view.topology;
+        let zone = self.view.topology.leader_zone();
         let is_preferred = |node| topology.node(node).is_some_and(|it| it.is_in(zone.as_ref()));
         staying.into_iter().min_by_key(|&node| (leaves(node), !is_preferred(node), led(node), node))
     }

@@ -37,7 +37,8 @@ impl View<'_> {
         {
             return None;
         }
-        let (map, due) = (self.topology.shards(), self.due_splits().into_iter());
+        let map = self.topology.shards();
+        let due = self.due_splits().into_iter();
         let (shard, into) = due.min_by_key(|(shard, _)| Reverse(map.width(*shard)))?;
         Some(Step::Split { shard, into })
     }
@@ -47,7 +48,8 @@ impl View<'_> {
         if self.topology.mode() == Mode::Replicated {
             return BTreeMap::new();
         }
-        let (map, wanted) = (self.topology.shards(), wanted_width(self.topology));
+        let map = self.topology.shards();
+        let wanted = wanted_width(self.topology);
         let active = self.topology.nodes_in(NodeState::Active).len();
         let copies = group_size(self.topology.replication_factor(), active, 0, 0);
         let due = self.stable().filter_map(|(shard, group, observation)| {

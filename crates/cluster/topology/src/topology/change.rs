@@ -207,7 +207,8 @@ impl Topology {
         }
         if from == NodeState::Gone && to != from {
             // Another node may use its address now.
-            let (client, peer) = (known.client.clone(), known.peer.clone());
+            let client = known.client.clone();
+            let peer = known.peer.clone();
             self.check_addresses(node, &client, &peer)?;
         }
         if from == NodeState::Draining && to != from {
@@ -255,7 +256,8 @@ impl Topology {
     fn set_addresses(&mut self, node: NodeId, client: &Address, peer: &Address) -> Result<Applied> {
         let before = self.known(node)?.clone();
         let is_there = |other: &&Node| {
-            let (same_client, same_peer) = (other.client == *client, other.peer == *peer);
+            let same_client = other.client == *client;
+            let same_peer = other.peer == *peer;
             before.state != NodeState::Gone
                 && other.id != node
                 && other.state != NodeState::Gone

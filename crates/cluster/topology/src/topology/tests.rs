@@ -111,7 +111,8 @@ fn two_nodes_do_not_share_an_address() {
 fn nodes_may_swap_their_addresses() {
     for same_client in [false, true] {
         let mut topology = active(2, 3, &[None; 3]);
-        let (first, second) = (new_node(1, None), new_node(2, None));
+        let first = new_node(1, None);
+        let second = new_node(2, None);
         let place = |of: &NewNode, own: &NewNode| {
             let client = if same_client { &own.client } else { &of.client };
             (client.clone(), of.peer.clone())

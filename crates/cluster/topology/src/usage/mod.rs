@@ -110,7 +110,8 @@ impl UsageHistory {
     /// New weights, if all samples of a shard are far above its weight, or all far below.
     pub fn revision(&self, topology: &Topology, quantity: Quantity) -> Option<Change> {
         let map = topology.shards();
-        let (mut weights, even) = (Weights::recorded(topology, quantity), Weights::even(map));
+        let mut weights = Weights::recorded(topology, quantity);
+        let even = Weights::even(map);
         let mean = WHOLE / map.count() as u64;
         let is_far = |share: &Share, weight: u64| {
             let tolerance = weight.max(mean) * tolerated_percent(quantity) / 100;
@@ -119,7 +120,8 @@ impl UsageHistory {
         let mut is_outdated = false;
         for (shard, mut shares) in self.shares(&map, &weights, quantity) {
             shares.sort_unstable();
-            let (old, median) = (weights.of(shard), shares[Self::SAMPLES / 2]);
+            let old = weights.of(shard);
+            let median = shares[Self::SAMPLES / 2];
             let agrees = |it: &Share| (it.weight > old) == (median.weight > old);
             is_outdated |= shares.iter().all(|it| is_far(it, old) && agrees(it));
             let is_uneven = is_far(&median, even.of(shard));
@@ -135,7 +137,8 @@ impl UsageHistory {
         recorded: &Weights,
         quantity: Quantity,
     ) -> Vec<(ShardId, Series<Share>)> {
-        let (mut measured, mut left) = (Vec::new(), WHOLE);
+        let mut measured = Vec::new();
+        let mut left = WHOLE;
         for shard in map.shards() {
             let base = base(quantity) * f64::from(map.width(shard)) / f64::from(map.most().get());
             let amounts = |it: Measure| (it.total as f64 + base, it.error as f64);

@@ -18,7 +18,8 @@ fn lasting(sample: &Usages) -> UsageHistory {
 #[test]
 fn only_a_lasting_load_splits_a_shard() {
     let topology = active(3, 3, &[None; 3]);
-    let (mut history, busy) = (lasting(&loads(&[10, 10, 10])), loads(&[10, 5000, 900]));
+    let mut history = lasting(&loads(&[10, 10, 10]));
+    let busy = loads(&[10, 5000, 900]);
     for _ in 0..UsageHistory::SAMPLES {
         assert_eq!(history.outgrown(&topology, &busy, LIMITS), [].into());
         history.add(busy.clone());
@@ -29,7 +30,8 @@ fn only_a_lasting_load_splits_a_shard() {
 
 #[test]
 fn an_even_load_does_not_split_without_end() {
-    let (topology, busy) = (active(24, 3, &[None; 3]), loads(&[50_000; 24]));
+    let topology = active(24, 3, &[None; 3]);
+    let busy = loads(&[50_000; 24]);
     assert_eq!(lasting(&busy).outgrown(&topology, &busy, LIMITS), [].into());
 }
 

@@ -23,7 +23,8 @@ fn imbalance(world: &World, quantity: Quantity, amount: impl Fn(ShardId) -> u64)
 
 fn assert_even(world: &mut World, quantities: &[Quantity]) {
     world.converge();
-    let (map, nodes) = (world.topology().shards(), world.topology().nodes().len());
+    let map = world.topology().shards();
+    let nodes = world.topology().nodes().len();
     for &quantity in quantities {
         let ratio = imbalance(world, quantity, |shard| map.width(shard).into());
         assert!(ratio <= 1.2, "{quantity:?} on {nodes} nodes: {ratio}, shards {map:?}");
@@ -88,12 +89,14 @@ fn a_new_host_gets_its_share_with_few_other_copies() {
     let mut world = grown(&[NO_ZONE; 2]);
     for hosts in 4..=12 {
         world.join(NO_ZONE);
-        let (steps, map) = (world.converge(), world.topology().shards());
+        let steps = world.converge();
+        let map = world.topology().shards();
         let copied = steps.iter().map(|step| match step {
             Step::AddLearner { shard, .. } => map.width(*shard),
             _ => 0,
         });
-        let (copied, share) = (copied.sum::<u16>(), 3 * 1024 / hosts);
+        let copied = copied.sum::<u16>();
+        let share = 3 * 1024 / hosts;
         assert!(copied <= share + share / 4, "{hosts} hosts: {copied} ranges for {share}");
     }
 }

@@ -220,7 +220,8 @@ impl World {
                     .behind
                     .retain(|node, _| voters.contains(node) || group.learners.contains(node));
             }
-            let (lives, groups) = (&self.lives, &mut self.groups);
+            let lives = &self.lives;
+            let groups = &mut self.groups;
             let behind = groups.get_mut(&index).map(|group| &mut group.behind);
             behind.into_iter().for_each(|behind| {
                 behind.retain(|node, ticks| {

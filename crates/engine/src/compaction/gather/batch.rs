@@ -105,10 +105,12 @@ impl Batch {
             throttle.spend(if is_cold { length.max(request) } else { length });
             file.read_copy(start, length as usize).map_err(|error| source.read_error(start, error))
         };
-        let (start, last) = (places[0].0.offset(), places[places.len() - 1].0.offset());
+        let start = places[0].0.offset();
+        let last = places[places.len() - 1].0.offset();
         let mut window = read(start, last + LAST_RECORD)?;
         for (location, number) in places {
-            let (offset, at) = (location.offset(), (location.offset() - start) as usize);
+            let offset = location.offset();
+            let at = (location.offset() - start) as usize;
             let Some(Ok(header)) = window.get(at..).map(Header::decode) else { continue };
             let end = offset + header.record_length();
             if header.record_length() > request || end > source.end() {

@@ -121,7 +121,8 @@ impl Merge {
             tree.view(&guard).rank_at(Cut::Behind(key), &keys).ok()
         });
         let first = after_key.unwrap_or(self.rank);
-        let (mut rank, mut locations) = (first, Vec::new());
+        let mut rank = first;
+        let mut locations = Vec::new();
         while rank - first < MOST_ENTRIES {
             let guard = pin();
             let view = tree.view(&guard);

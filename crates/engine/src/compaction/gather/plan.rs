@@ -29,7 +29,8 @@ struct Costs {
 pub(super) fn worthwhile(sample: &Sample, mut segments: Vec<usize>, gain: f64) -> Vec<usize> {
     // Without one segment, the others gain less. So none that was left out could return.
     loop {
-        let (costs, before) = (costs(sample, &segments), segments.len());
+        let costs = costs(sample, &segments);
+        let before = segments.len();
         segments.retain(|number| {
             let Costs { now, requests, visits } = costs[*number];
             visits >= sample.least_visits

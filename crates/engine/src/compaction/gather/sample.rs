@@ -60,8 +60,10 @@ impl Sample {
         let keys: u64 = trees.iter().map(|(_, keys)| keys).sum();
         let stride = (keys / WINDOWS).max(length);
         let numbers: HashMap<_, _> = segments.iter().map(|it| it.slot.0).zip(0..).collect();
-        let (mut windows, mut locations) = (Vec::new(), Vec::new());
-        let (mut rank, mut sampled) = (0, 0);
+        let mut windows = Vec::new();
+        let mut locations = Vec::new();
+        let mut rank = 0;
+        let mut sampled = 0;
         for (tree, keys) in trees {
             while rank < keys {
                 locations.clear();

@@ -16,7 +16,8 @@ const MIN_SHARING_VALUES: usize = 4;
 /// these bytes. So lengths and the frequencies of bytes stay, which training needs.
 pub(super) fn scrambled(values: &[&[u8]]) -> Vec<u8> {
     let mut text = values.concat();
-    let (mut windows, mut start) = (Vec::with_capacity(text.len()), 0);
+    let mut windows = Vec::with_capacity(text.len());
+    let mut start = 0;
     for (number, value) in (0_u32..).zip(values) {
         for (position, bytes) in (start..).zip(value.windows(WINDOW)) {
             windows.push((u64_at(bytes, 0), number, position));

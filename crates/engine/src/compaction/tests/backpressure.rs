@@ -37,7 +37,8 @@ fn compact_one(store: &KvStore) {
 #[test]
 fn the_log_stays_below_twice_the_live_data_beside_a_writer_of_any_speed() {
     let store = filled(&SimDisk::new(), Options::tiny());
-    let (live, mut random) = (store.stats().live_bytes, fastrand::Rng::with_seed(1));
+    let live = store.stats().live_bytes;
+    let mut random = fastrand::Rng::with_seed(1);
     store.contents().segments.credit.grant(0);
     for _ in 0..8 * KEYS {
         submit(&store, random.u32(..KEYS));
@@ -53,7 +54,8 @@ fn the_log_stays_below_twice_the_live_data_beside_a_writer_of_any_speed() {
 #[test]
 fn a_write_of_several_segments_pays_for_all_of_them() {
     let store = filled(&SimDisk::new(), Options::tiny());
-    let (live, mut random) = (store.stats().live_bytes, fastrand::Rng::with_seed(1));
+    let live = store.stats().live_bytes;
+    let mut random = fastrand::Rng::with_seed(1);
     store.contents().segments.credit.grant(0);
     for _ in 0..100 {
         (0..KEYS / 10).for_each(|_| submit(&store, random.u32(..KEYS)));
@@ -86,7 +88,8 @@ fn writers_continue_after_a_mass_delete_and_beside_a_stuck_compaction() {
 
 #[test]
 fn garbage_that_must_be_kept_is_no_pressure() {
-    let (disk, minute) = (SimDisk::new(), Duration::from_secs(60));
+    let disk = SimDisk::new();
+    let minute = Duration::from_secs(60);
     let store = filled(&disk, Options::tiny().keep_changes(minute));
     (0..KEYS).for_each(|key| submit(&store, key));
     assert_eq!(measure(&store), Pressure::Low);

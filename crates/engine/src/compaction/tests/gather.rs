@@ -144,8 +144,8 @@ fn collections_that_grew_in_turn_become_one_run_with_two_copies_and_long_reads()
 #[test]
 fn background_gathering_never_doubles_the_log() {
     let mut bench = Bench::filled(options(64 << 10), 40, 256);
-    let (live, compactor) =
-        (bench.store.stats().live_bytes, Arc::clone(&bench.store.core().compactor));
+    let live = bench.store.stats().live_bytes;
+    let compactor = Arc::clone(&bench.store.core().compactor);
     let has_ended = (0..1000).any(|_| {
         let step = bench.gathering.run_bounded(&compactor, Effort::Idle).unwrap();
         assert!(bench.store.stats().log_bytes < live * 7 / 4);
@@ -180,8 +180,8 @@ fn a_trickle_of_writes_to_all_collections_does_not_copy_the_old_records_again() 
         bench.gather_all(Effort::Idle);
     }
     let after = bench.store.stats();
-    let (added, written) =
-        (after.live_bytes - before.live_bytes, after.bytes_written - before.bytes_written);
+    let added = after.live_bytes - before.live_bytes;
+    let written = after.bytes_written - before.bytes_written;
     assert!(written < 7 * added, "{written} for {added}");
     assert!(bench.segments_of(260) <= 5, "{}", bench.segments_of(260));
     bench.check();
@@ -268,7 +268,8 @@ fn writes_and_maintenance_between_the_steps_lose_nothing() {
         let mut below = |end: usize| random.usize(..end);
         for round in 24..150 {
             bench.step(Effort::Idle);
-            let (collection, number) = (below(12), below(round));
+            let collection = below(12);
+            let number = below(round);
             match below(16) {
                 0..5 => bench.grow(12, round),
                 5..8 => bench.set(field(collection, number), [10, 900, 5000][below(3)]),

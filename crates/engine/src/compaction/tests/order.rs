@@ -80,7 +80,8 @@ fn keys_that_exceed_the_memory_are_sorted_in_several_runs() {
 #[test]
 fn a_full_compaction_sorts_a_random_load_once_and_leaves_a_sorted_one() {
     let store = open_with_segments(&SimDisk::new(), 1 << 20);
-    let (sorted, random) = (ordered(&store, "sorted"), ordered(&store, "random"));
+    let sorted = ordered(&store, "sorted");
+    let random = ordered(&store, "random");
     (0..MANY_KEYS).for_each(|number| set(&sorted, number, "value"));
     assert_eq!(store.compact().unwrap().segments, 0);
     shuffled(MANY_KEYS).for_each(|number| set(&random, number, "value"));

@@ -58,7 +58,8 @@ impl Schedule {
 
     fn parse(text: &str) -> Option<Schedule> {
         let mut numbers = text.split_ascii_whitespace().map(str::parse);
-        let (ran, waited) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
+        let ran = numbers.next()?.ok()?;
+        let waited = numbers.next()?.ok()?;
         Some(Schedule { ran, waited })
     }
 

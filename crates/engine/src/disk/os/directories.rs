@@ -53,6 +53,7 @@ impl Directories {
 
 /// Whether `path` still refers to this directory.
 fn is_there(directory: &File, path: &Path) -> io::Result<bool> {
-    let (opened, named) = (directory.metadata()?, fs::metadata(path)?);
+    let opened = directory.metadata()?;
+    let named = fs::metadata(path)?;
     Ok((opened.dev(), opened.ino()) == (named.dev(), named.ino()))
 }

@@ -77,7 +77,8 @@ fn a_file_is_written_read_cut_and_found_again() {
 #[test]
 fn a_disk_without_mappings_reads_and_writes_the_same() {
     let folder = Folder::new();
-    let (disk, path) = (OsDisk::without_mappings(), folder.path("file"));
+    let disk = OsDisk::without_mappings();
+    let path = folder.path("file");
     let file = disk.open(&path, Access::CreateNew { capacity: CAPACITY }).unwrap();
     file.allocate(PAGE).unwrap();
     file.append_at(0, b"one").unwrap();
@@ -113,7 +114,8 @@ fn behind_what_is_appended_there_are_zeros_and_before_it_all_stays() {
         expected.extend(pattern(length));
     };
     let check = |expected: &[u8]| {
-        let (written, rest) = (expected.len(), file.length() as usize - expected.len());
+        let written = expected.len();
+        let rest = file.length() as usize - expected.len();
         assert!(*file.read(0, written).unwrap() == *expected);
         assert!(file.read(written as u64, rest).unwrap().iter().all(|byte| *byte == 0));
     };
@@ -459,7 +461,8 @@ fn direct_reads_return_the_bytes_of_any_range() {
     };
     let bytes = pattern(length);
     assert_eq!(read(&*folder.create("file", length), &[(0, 8)]), [Some(bytes[..8].to_vec())]);
-    let (file, page) = (open(&folder.path("file"), Access::ReadOnly).unwrap(), PAGE as usize);
+    let file = open(&folder.path("file"), Access::ReadOnly).unwrap();
+    let page = PAGE as usize;
     // The last range ends after the file.
     let ranges = [(0, 512), (8, 8), (4090, 20), (1000, 9000), (page - 8, 108), (page, 101)];
     // One read, several, and more than the kernel gets at a time.

@@ -81,7 +81,8 @@ impl SimDisk {
     /// Swaps the names of two files.
     pub fn swap_files(&self, path_a: &Path, path_b: &Path) {
         let mut machine = self.lock_machine();
-        let (a, b) = (machine.file(path_a), machine.file(path_b));
+        let a = machine.file(path_a);
+        let b = machine.file(path_b);
         machine.state.set_name(&normal(path_a), Some(b));
         machine.state.set_name(&normal(path_b), Some(a));
     }

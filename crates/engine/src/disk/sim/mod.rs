@@ -289,7 +289,8 @@ impl Disk for SimDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let (from, to) = (normal(from), normal(to));
+        let from = normal(from);
+        let to = normal(to);
         self.call(CallKind::Rename, &from, |state| state.rename(&from, &to))
     }
 
@@ -299,7 +300,8 @@ impl Disk for SimDisk {
     }
 
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let (from, to) = (normal(from), normal(to));
+        let from = normal(from);
+        let to = normal(to);
         self.call(CallKind::HardLink, &from, |state| state.hard_link(&from, &to))
     }
 

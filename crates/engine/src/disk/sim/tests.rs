@@ -201,7 +201,8 @@ fn a_rename_between_directories_is_one_change() {
 #[test]
 fn a_directory_is_renamed_with_all_in_it_or_not_at_all() {
     let disk = new_disk();
-    let (old, aside) = (path("old"), path("aside"));
+    let old = path("old");
+    let aside = path("aside");
     disk.create_directory(&old.join("inner")).unwrap();
     disk.create_directory(&aside).unwrap();
     for name in ["old/a", "old/inner/b"] {
@@ -219,7 +220,8 @@ fn a_directory_is_renamed_with_all_in_it_or_not_at_all() {
     let all = |disk: &SimDisk| -> BTreeSet<_> {
         disk.plans().into_iter().map(|plan| places(&disk.crashed_image(plan))).collect()
     };
-    let (undone, kept) = ([true, true, false, false], [false, false, true, true]);
+    let undone = [true, true, false, false];
+    let kept = [false, false, true, true];
     assert_eq!(all(&disk), BTreeSet::from([undone, kept]));
     // A caller that finds it undone can do it again.
     let image = disk.crashed_image(CrashPlan::LoseUnsynced);
@@ -711,7 +713,8 @@ fn corruption_changes_live_and_durable_bytes() {
 #[test]
 fn clocks_move_only_when_they_are_set() {
     let disk = SimDisk::new();
-    let (wall, monotonic) = (disk.wall_clock(), disk.monotonic());
+    let wall = disk.wall_clock();
+    let monotonic = disk.monotonic();
     disk.advance(Duration::from_millis(1500));
     assert_eq!(disk.wall_clock(), UnixMillis(wall.0 + 1500));
     assert_eq!(disk.monotonic(), monotonic + Duration::from_millis(1500));

@@ -34,7 +34,8 @@ fn resident() -> u64 {
 #[test]
 #[ignore = "needs a process of its own and seconds: run it alone, in release"]
 fn a_key_costs_less_than_sixteen_bytes_of_resident_memory() {
-    let (before, index) = (resident(), Index::new());
+    let before = resident();
+    let index = Index::new();
     for keys in [1_000_000, 3_000_000, 10_000_000, 13_000_000] {
         grow(&index, keys);
         let bytes_a_key = (resident() - before) as f64 / keys as f64;

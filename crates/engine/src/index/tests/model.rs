@@ -85,7 +85,8 @@ impl Pair {
     }
 
     fn set(&mut self, key: u16) {
-        let (hash, new) = (self.spread.hash(key), self.append(key));
+        let hash = self.spread.hash(key);
+        let new = self.append(key);
         match self.model.insert(key, new) {
             None => self.index.writer().insert(hash, new),
             Some(old) => assert!(self.index.writer().replace(hash, old, new)),

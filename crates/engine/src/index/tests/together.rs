@@ -68,7 +68,8 @@ impl Shared {
 
     fn move_on(&self, key: u64) {
         let version = self.done[key as usize].load(Ordering::Relaxed);
-        let (old, new) = (record(key, version), record(key, version + 1));
+        let old = record(key, version);
+        let new = record(key, version + 1);
         assert!(self.index.writer().replace(key_hash(key), old, new));
         self.done[key as usize].store(version + 1, Ordering::Release);
     }
@@ -134,7 +135,8 @@ fn tables_are_restored_at_the_same_time() {
     };
     thread::scope(|scope| {
         for table in 0..8 {
-            let (index, number) = (&index, TableNumber::new(table).unwrap());
+            let index = &index;
+            let number = TableNumber::new(table).unwrap();
             scope.spawn(move || index.restore(index.build_table(number, entries(table))));
         }
     });

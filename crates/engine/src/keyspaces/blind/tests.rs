@@ -179,7 +179,8 @@ fn scans_show_a_displaced_key_and_no_stale_record() {
             store.remove(writer).unwrap();
         }
         assert_eq!(values(store.iter()), expected);
-        let (mut found, mut position) = (Vec::new(), Some(ScanPosition::START));
+        let mut found = Vec::new();
+        let mut position = Some(ScanPosition::START);
         while let Some(at) = position {
             let show = |entry: crate::EntryRef<'_>| found.push(Ok(store.contents().copy(entry)));
             position = store.scan(at, 1, show).unwrap().next;
@@ -249,7 +250,8 @@ fn nothing_is_displaced_while_others_need_all_entries() {
     for (obstacle, is_late) in (0..5).flat_map(|obstacle| [(obstacle, false), (obstacle, true)]) {
         let (_disk, store) = with_cold(&a);
         let Contents { segments, keyspaces, .. } = store.contents();
-        let (first, mut batch) = (segments.all().remove(0), WriteBatch::new());
+        let first = segments.all().remove(0);
+        let mut batch = WriteBatch::new();
         batch.set(&b, "new");
         let appended = is_late.then(|| store.append(&batch).unwrap());
         let _snapshot = (obstacle == 0).then(|| store.snapshot().unwrap());
@@ -281,7 +283,8 @@ fn nothing_is_displaced_without_need() {
 
 #[test]
 fn the_memory_of_displaced_entries_is_limited() {
-    let (disk, key) = (SimDisk::new(), [7; 60_000]);
+    let disk = SimDisk::new();
+    let key = [7; 60_000];
     let store = open(&disk);
     for _ in 0..25 {
         disk.evict_pages();
@@ -299,7 +302,8 @@ fn an_entry_is_applied_without_reading_the_old_record() {
     let long = "n".repeat(crate::limits::LONG_VALUE);
     for (writer, expected) in [(&a, long.clone()), (&b, format!("{long} old"))] {
         let (disk, store) = with_cold(&a);
-        let (log, id) = (store.create_replica(ShardId(1)).unwrap(), EntryId::new(1, 0));
+        let log = store.create_replica(ShardId(1)).unwrap();
+        let id = EntryId::new(1, 0);
         let mut batch = WriteBatch::new();
         batch.set(writer, &long);
         log.append(&[NewEntry { id, payload: Payload::Effects(&batch) }]).unwrap();
@@ -319,7 +323,8 @@ fn a_corrupt_value_that_a_set_has_skipped_hides_no_key() {
     let path = store.contents().segments.all()[0].path.clone();
     let place = disk.contents(&path).windows(3).position(|bytes| bytes == b"old").unwrap();
     disk.flip_bit(&path, place as u64, 0);
-    let (mut scrub, mut found) = (store.begin_scrub().unwrap(), Vec::new());
+    let mut scrub = store.begin_scrub().unwrap();
+    let mut found = Vec::new();
     store.scrub(&mut scrub, 1 << 20, |place| found.push(place.content)).unwrap();
     assert_eq!(found, [crate::CorruptContent::Unused]);
 }

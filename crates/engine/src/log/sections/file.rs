@@ -49,7 +49,8 @@ pub(super) fn write(segments: &Segments, segment: &Segment, runs: &mut [Run]) ->
     for block in runs.chunks(BLOCK) {
         add(block.iter().flat_map(|run| run.0.to_le_bytes()).collect());
     }
-    let (path, capacity) = (segments.names.section_index(segment.id), bytes.len() as u64);
+    let path = segments.names.section_index(segment.id);
+    let capacity = bytes.len() as u64;
     // If an old file stays, the next call fails.
     let _ = segments.disk.remove(&path);
     let file = segments.disk.open(&path, Access::CreateNew { capacity })?;

@@ -107,7 +107,8 @@ impl Segment {
     pub fn request_run(&self, guard: &Guard, run: &[Location]) -> bool {
         debug_assert!(run.is_sorted());
         let (Some(first), Some(last)) = (run.first(), run.last()) else { return true };
-        let (file, end) = (self.open_file(guard), last.offset());
+        let file = self.open_file(guard);
+        let end = last.offset();
         let has_part = |start: u64| {
             let length = (end - start).min(CHECKED_AT_ONCE - start % PAGE);
             file.is_resident(start, length as usize) || file.has_faulted()
@@ -153,7 +154,8 @@ impl Segment {
         let (Some(cache), Ok(header)) = (self.memory.cache(), Header::decode(bytes)) else {
             return Admission::Rejected;
         };
-        let (length, usual) = (header.record_length(), &self.memory.usual_length);
+        let length = header.record_length();
+        let usual = &self.memory.usual_length;
         if length > LONGEST.min(self.end().saturating_sub(offset)) {
             return Admission::Rejected;
         }

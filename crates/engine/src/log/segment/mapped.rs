@@ -91,7 +91,8 @@ impl<'g> MappedRecords<'g> {
 
     #[cold]
     fn map(&mut self, place: Location) -> Option<Mapped<'g>> {
-        let (slot, segment) = (place.slot(), self.segments.get(place, self.guard)?);
+        let slot = place.slot();
+        let segment = self.segments.get(place, self.guard)?;
         let file = &**segment.file.load(self.guard)?;
         let bytes = file.mapped(segment.end() as usize)?;
         let mapped = Mapped { segment, file, bytes };

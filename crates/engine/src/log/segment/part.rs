@@ -32,7 +32,8 @@ impl ValuePart<'_> {
     /// The wanted range and the length of a piece, if it is worth checking only some pieces.
     fn pieces(self, header: &Header) -> Option<(Range<usize>, usize)> {
         let (ValuePart::Range(wanted), length) = (self, header.value_length()) else { return None };
-        let (wanted, piece) = (wanted(length), length.div_ceil(MAX_PIECES).max(SHORTEST_PIECE));
+        let wanted = wanted(length);
+        let piece = length.div_ceil(MAX_PIECES).max(SHORTEST_PIECE);
         let is_short = wanted.len() <= piece && wanted.end <= length && 4 * piece <= length;
         (is_short && header.tag() == ValueTag::PLAIN).then_some((wanted, piece))
     }
@@ -74,7 +75,9 @@ impl Segment {
         (offset, part): (u64, ValuePart<'_>),
         take: impl FnOnce(&Header, &Record<'_>) -> R,
     ) -> Option<R> {
-        let (file, memory, is_cold) = (self.open_file(guard), &self.memory, self.may_be_cold());
+        let file = self.open_file(guard);
+        let memory = &self.memory;
+        let is_cold = self.may_be_cold();
         let read = |from: usize, length: usize| {
             let at = offset + from as u64;
             let is_there =
@@ -93,7 +96,8 @@ impl Segment {
             return Some(take(&header, &record)).filter(|_| !file.has_faulted());
         }
         let (wanted, piece) = part.pieces(&header)?;
-        let (from, to) = (wanted.start / piece * piece, wanted.end.next_multiple_of(piece));
+        let from = wanted.start / piece * piece;
+        let to = wanted.end.next_multiple_of(piece);
         let pieces =
             read(header.key_range().end + from, to.min(header.value_length()).checked_sub(from)?)?;
         let value = pieces.get(wanted.start - from..wanted.end.checked_sub(from)?)?;

@@ -311,7 +311,8 @@ impl Segment {
             return false;
         }
         let file = self.open_file(guard);
-        let (start, first) = (header.key_range().end as u64, value.len().min(COMPARED_FIRST));
+        let start = header.key_range().end as u64;
+        let first = value.len().min(COMPARED_FIRST);
         let begins_alike = header.is_compressed()
             || file.read(offset + start, first).is_ok_and(|bytes| *bytes == value[..first]);
         begins_alike

@@ -9,7 +9,8 @@ use crate::ordered::{Content, Head, Target, Tree, pin};
 
 fn compare(tree: &Tree, log: &Log, model: &BTreeMap<Vec<u8>, Target>, absent: &[Vec<u8>]) {
     check(tree, log);
-    let (guard, mut before) = (pin(), 0);
+    let guard = pin();
+    let mut before = 0;
     let view = tree.view(&guard);
     for (key, target) in model {
         let count = Head::new(key, target.content).elements();
@@ -33,7 +34,9 @@ fn compare(tree: &Tree, log: &Log, model: &BTreeMap<Vec<u8>, Target>, absent: &[
 #[test]
 fn elements_are_counted_through_all_changes_and_a_checkpoint() {
     for (seed, (kind, key)) in (0..).zip(KINDS) {
-        let (tree, mut log, mut model) = (Tree::new(), Log::default(), BTreeMap::new());
+        let tree = Tree::new();
+        let mut log = Log::default();
+        let mut model = BTreeMap::new();
         let keys: Vec<_> = (0..if kind == "zeros" { 300 } else { 4000 }).map(key).collect();
         let mut random = Rng::with_seed(seed);
         // Of ten changes, so many are inserts, and of ten inserts, so many need a head.
@@ -70,7 +73,8 @@ fn elements_are_counted_through_all_changes_and_a_checkpoint() {
 
 #[test]
 fn the_blocks_of_small_collections_are_found_without_a_read() {
-    let (tree, mut log) = (Tree::new(), Log::default());
+    let tree = Tree::new();
+    let mut log = Log::default();
     let mut batch = tree.batch();
     for number in 0..10_000 {
         let key = element(number % 1000, number);

@@ -31,7 +31,8 @@ fn free_old(tree: &Tree) {
 
 /// A tree with gaps everywhere, as a snapshot has kept replaced leaves.
 fn with_gaps(keys: u64) -> (Tree, Log) {
-    let (tree, mut log) = (Tree::new(), Log::default());
+    let tree = Tree::new();
+    let mut log = Log::default();
     // Each leaf has about 45 keys. So most of them get one of the last keys.
     let last = keys / 30;
     (0..keys - last).for_each(|n| _ = insert(&tree, &mut log, &key(n)));
@@ -87,7 +88,8 @@ fn chunks_are_returned_after_a_snapshot_and_after_removes() {
 fn keys_and_moved_records_are_found_while_nodes_move() {
     const KEYS: u64 = 400_000;
     let (tree, mut log) = with_gaps(KEYS);
-    let (mut random, mut moved) = (Rng::with_seed(11), BTreeMap::new());
+    let mut random = Rng::with_seed(11);
+    let mut moved = BTreeMap::new();
     let relocate = |tree: &Tree, log: &mut Log, number: u64| {
         let old = tree.view(&pin()).find(&key(number), log).unwrap().unwrap();
         let new = log.append(&key(number));

@@ -5,7 +5,8 @@ use super::*;
 #[test]
 fn a_key_costs_eleven_bytes() {
     for (kind, key) in [KINDS[0], KINDS[3]] {
-        let (tree, mut log) = (Tree::new(), Log::default());
+        let tree = Tree::new();
+        let mut log = Log::default();
         for keys in [500_000, 600_000, 700_000, 800_000] {
             (log.keys.len() as u64..keys).for_each(|n| _ = insert(&tree, &mut log, &key(n)));
             let bytes_a_key = live_bytes(&tree) as f64 / keys as f64;
@@ -16,7 +17,8 @@ fn a_key_costs_eleven_bytes() {
 
 #[test]
 fn memory_follows_the_number_of_keys() {
-    let (tree, mut log) = (Tree::new(), Log::default());
+    let tree = Tree::new();
+    let mut log = Log::default();
     let key = KINDS[0].1;
     (0..300_000).for_each(|n| _ = insert(&tree, &mut log, &key(n)));
     for n in (0..300_000).filter(|n| n % 10 > 0) {
@@ -31,7 +33,8 @@ fn memory_follows_the_number_of_keys() {
 #[test]
 fn a_tree_without_memory_has_no_room_until_keys_are_removed() {
     with_limits(Limits { chunks: 8, ..Limits::MAX }, || {
-        let (tree, mut log) = (Tree::new(), Log::default());
+        let tree = Tree::new();
+        let mut log = Log::default();
         let last = (0..1_000_000).find(|n| {
             insert(&tree, &mut log, &KINDS[0].1(*n));
             tree.room() == 0

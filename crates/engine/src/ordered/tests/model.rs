@@ -55,7 +55,9 @@ fn gather(tree: &Tree, random: &mut Rng) {
 
 /// Random batches of changes, mostly inserts or mostly removes in turns.
 fn run(key: Keys, seed: u64, numbers: u64, batches: u64) {
-    let (tree, mut log, mut model) = (Tree::new(), Log::default(), Model::new());
+    let tree = Tree::new();
+    let mut log = Log::default();
+    let mut model = Model::new();
     let mut random = Rng::with_seed(seed);
     for number in 0..batches {
         let mut batch = tree.batch();
@@ -124,12 +126,14 @@ fn a_loaded_tree_is_equal() {
     for (_, key) in KINDS {
         for count in [1, 64, 65, 129, 20_000] {
             let count = if key(0).is_empty() { count.min(500) } else { count };
-            let (mut log, mut model) = (Log::default(), Model::new());
+            let mut log = Log::default();
+            let mut model = Model::new();
             for number in 0..count {
                 let location = log.append(&key(number));
                 model.insert(key(number), location);
             }
-            let (tree, copy) = (Tree::new(), Tree::new());
+            let tree = Tree::new();
+            let copy = Tree::new();
             let mut loader = tree.load();
             model.iter().for_each(|(key, location)| loader.push(key, *location));
             loader.finish();
@@ -148,7 +152,8 @@ fn a_loaded_tree_is_equal() {
 
 #[test]
 fn an_unfinished_load_leaves_nothing() {
-    let (tree, mut log) = (Tree::new(), Log::default());
+    let tree = Tree::new();
+    let mut log = Log::default();
     let mut loader = tree.load();
     for number in 0..50_000_u32 {
         loader.push(&number.to_be_bytes(), log.append(&number.to_be_bytes()));

@@ -15,7 +15,8 @@ fn rebuilds_root(tree: &Tree, log: &Log, key: &[u8]) -> bool {
 
 #[test]
 fn a_small_leaf_between_full_ones_leaves_its_parent_as_it_is() {
-    let (tree, mut log) = (Tree::new(), Log::default());
+    let tree = Tree::new();
+    let mut log = Log::default();
     (0..192_u32).for_each(|n| _ = insert(&tree, &mut log, &n.to_be_bytes()));
     let leaves = || tree.writer().root.top.expect("the tree has keys").size;
     assert_eq!(leaves(), 3);
@@ -30,7 +31,8 @@ fn a_small_leaf_between_full_ones_leaves_its_parent_as_it_is() {
 
 #[test]
 fn a_small_leaf_is_merged_with_a_neighbor_that_has_room() {
-    let (tree, mut log) = (Tree::new(), Log::default());
+    let tree = Tree::new();
+    let mut log = Log::default();
     (0..128_u32).for_each(|n| _ = insert(&tree, &mut log, &n.to_be_bytes()));
     // The second leaf has 30 entries left.
     (64..98_u32).for_each(|n| assert!(!rebuilds_root(&tree, &log, &n.to_be_bytes())));
@@ -44,7 +46,8 @@ fn a_small_leaf_is_merged_with_a_neighbor_that_has_room() {
 
 #[test]
 fn a_merge_that_ties_forbid_is_rarely_tried() {
-    let (tree, mut log) = (Tree::new(), Log::default());
+    let tree = Tree::new();
+    let mut log = Log::default();
     let keys = |start: &[u8]| (0..30_u8).map(|n| [start, &[n]].concat()).collect::<Vec<_>>();
     let [first, second] = [keys(b"aaaaaaaa"), keys(b"bbbbbbbb")];
     first.iter().chain(&second).for_each(|key| _ = insert(&tree, &mut log, key));

@@ -14,7 +14,8 @@ fn now() -> Duration {
 
 /// Fills a tree. Returns a function that measures a search for all its keys.
 fn searches(key: Keys) -> impl Fn() -> Duration {
-    let (tree, mut log) = (Tree::new(), Log::default());
+    let tree = Tree::new();
+    let mut log = Log::default();
     let keys: Vec<Vec<u8>> = (0..40_000).map(key).collect();
     keys.iter().for_each(|key| _ = insert(&tree, &mut log, key));
     move || {
@@ -29,7 +30,8 @@ fn searches(key: Keys) -> impl Fn() -> Duration {
 /// The root has separators of all collections. Their heads only have the number of the collection.
 #[test]
 fn searches_in_several_collections_take_no_longer_than_in_one() {
-    let (one, several) = (searches(|n| element(0, n)), searches(|n| element(n % 4, n)));
+    let one = searches(|n| element(0, n));
+    let several = searches(|n| element(n % 4, n));
     // In turns, as the speed of a shared machine changes.
     let mut ratios: Vec<f64> = (0..15).map(|_| several().div_duration_f64(one())).collect();
     ratios.sort_by(f64::total_cmp);

@@ -13,7 +13,9 @@ fn locations(view: View<'_>) -> Vec<Location> {
 
 #[test]
 fn a_snapshot_stays_as_it_is_while_the_tree_changes() {
-    let (tree, mut log, mut random) = (Tree::new(), Log::default(), Rng::with_seed(5));
+    let tree = Tree::new();
+    let mut log = Log::default();
+    let mut random = Rng::with_seed(5);
     let mut snapshots = Vec::new();
     for round in 0..12_000 {
         let key = random.u32(..3_000).to_be_bytes();
@@ -67,10 +69,12 @@ fn a_snapshot_keeps_only_its_own_nodes() {
 
 #[test]
 fn a_moved_record_is_found_in_every_version() {
-    let (tree, mut log) = (Tree::new(), Log::default());
+    let tree = Tree::new();
+    let mut log = Log::default();
     (0..1_000_u32).for_each(|n| _ = insert(&tree, &mut log, &n.to_be_bytes()));
     let snapshot = tree.snapshot();
-    let (key, next) = (500_u32.to_be_bytes(), 501_u32.to_be_bytes());
+    let key = 500_u32.to_be_bytes();
+    let next = 501_u32.to_be_bytes();
     let old = tree.view(&pin()).find(&key, &log).unwrap().unwrap();
     insert(&tree, &mut log, &next);
     let new = log.append(&key);
@@ -109,7 +113,8 @@ fn readers_see_whole_batches_while_nodes_are_reused() {
         batch.insert(&key.to_be_bytes(), location(key, 1_000_000), &NoLog).unwrap();
     }
     batch.commit();
-    let (is_done, reads) = (AtomicBool::new(false), AtomicU32::new(0));
+    let is_done = AtomicBool::new(false);
+    let reads = AtomicU32::new(0);
     thread::scope(|scope| {
         for _ in 0..2 {
             scope.spawn(|| {
@@ -125,7 +130,8 @@ fn readers_see_whole_batches_while_nodes_are_reused() {
         let mut batches = 0;
         while batches < 20_000 || reads.load(Ordering::Relaxed) < 200 {
             batches += 1;
-            let (from, to) = (random.u32(..KEYS), random.u32(..KEYS));
+            let from = random.u32(..KEYS);
+            let to = random.u32(..KEYS);
             if from == to {
                 continue;
             }

@@ -180,7 +180,8 @@ impl Recovery<'_> {
         let Some(keyspace) = self.keyspaces.get(record.keyspace, &guard) else { return Ok(None) };
         let mut confirm = |location: Location| {
             if location == own {
-                let (sequence, kind) = (record.sequence, record.kind);
+                let sequence = record.sequence;
+                let kind = record.kind;
                 old = Some(Old { location, length: 0, sequence, kind, value: None });
                 return Ok::<_, Error>(true);
             }
@@ -207,7 +208,8 @@ impl Recovery<'_> {
             // The record was overwritten later. Writers may do that if only its value is corrupt,
             // and not its key.
             let found = segment.match_key(&guard, location.offset(), record.key)?;
-            let (sequence, kind) = (Sequence(0), Kind::Set);
+            let sequence = Sequence(0);
+            let kind = Kind::Set;
             old = found.map(|it| Old { location, length: it.length, sequence, kind, value: None });
             Ok(old.is_some())
         };

@@ -180,7 +180,8 @@ struct World {
 impl World {
     fn new(open: fn(&SimDisk) -> KvStore) -> World {
         let disk = SimDisk::with_seed(3);
-        let (store, now) = (ManuallyDrop::new(open(&disk)), disk.wall_clock().0);
+        let store = ManuallyDrop::new(open(&disk));
+        let now = disk.wall_clock().0;
         let logs = SHARDS.map(|shard| (shard, Log::default())).collect();
         World {
             open,
@@ -325,7 +326,8 @@ impl World {
         let index = log.last().map_or(EntryIndex(7), |last| last.index.next());
         let base = EntryId { term: Term(self.count), index };
         // What goes with the end of it, as what the replica knows of itself.
-        let (key, value) = (format!("{shard}:itself"), base.index.0.to_string());
+        let key = format!("{shard}:itself");
+        let value = base.index.0.to_string();
         let mut writes = ResetWrites::default();
         writes.effects.set(&key, &value);
         log.values.insert(key, (value, None));

@@ -22,8 +22,8 @@ macro_rules! key_ranges {
     ($($range:ty),+ $(,)?) => {
         $(impl<K: AsRef<[u8]>> KeyRange for $range {
             fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
-                let (start, end) =
-                    (RangeBounds::<K>::start_bound(self), RangeBounds::<K>::end_bound(self));
+                let start = RangeBounds::<K>::start_bound(self);
+                let end = RangeBounds::<K>::end_bound(self);
                 (start.map(AsRef::as_ref), end.map(AsRef::as_ref))
             }
         })+

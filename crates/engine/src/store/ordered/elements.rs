@@ -113,7 +113,8 @@ impl OrderedView<'_> {
         record: &Indexed,
         mut take: impl FnMut(&[u8], &[u8]) -> T,
     ) -> Result<T> {
-        let (guard, location) = (self.records.guard, record.location);
+        let guard = self.records.guard;
+        let location = record.location;
         let segment = self.contents.segment(location, guard);
         segment.record(guard, location.offset(), |_, record| take(record.key, record.value))
     }

@@ -221,7 +221,8 @@ impl Range {
     /// Replaces the content of `stretch`. Returns the ranks of the keys behind it.
     fn read(&self, end: End, stretch: &mut Stretch) -> Result<Ranks> {
         stretch.clear();
-        let (contents, tree) = (self.keyspace.contents(), self.keyspace.tree()?);
+        let contents = self.keyspace.contents();
+        let tree = self.keyspace.tree()?;
         contents.check_open()?;
         let guard = pin();
         let view = match &self.snapshot {
@@ -277,7 +278,8 @@ impl Range {
         let [from, to] = Cut::ends_of(self.rest.bounds());
         let (here, there) = if end == End::Start { (from, to) } else { (to, from) };
         let cursor = view.seek(here, keys)?;
-        let (here, there) = (cursor.rank(), view.rank_at(there, keys)?);
+        let here = cursor.rank();
+        let there = view.rank_at(there, keys)?;
         let ranks = if end == End::Start { here..there.max(here) } else { there.min(here)..here };
         Ok((cursor, ranks))
     }
@@ -320,7 +322,8 @@ impl Range {
         guard: &Guard,
         stretch: &mut Stretch,
     ) -> Result<()> {
-        let (contents, start) = (self.keyspace.contents(), stretch.length());
+        let contents = self.keyspace.contents();
+        let start = stretch.length();
         let read = contents.segment(place, guard).record(guard, place.offset(), |_, record| {
             // If the device fails, this is called twice, and so is `copy`.
             stretch.truncate(start);

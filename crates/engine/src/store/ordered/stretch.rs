@@ -69,7 +69,8 @@ impl Stretch {
         let start = self.bytes.len();
         let length = if values == Values::Copied { content.len() } else { key_length };
         self.bytes.extend_from_slice(&content[..length]);
-        let (middle, end) = (start + key_length, start + length);
+        let middle = start + key_length;
+        let end = start + length;
         Copied { start, middle, end, tag, version, expires_at: None }
     }
 
@@ -156,7 +157,8 @@ impl Stretch {
         let entry = self.entries.get(number).and_then(|entry| entry.as_ref().ok());
         let Copied { start, middle, end, tag, version, expires_at } =
             entry.copied().unwrap_or_default();
-        let (key, value) = (&self.bytes[start..middle], &self.bytes[middle..end]);
+        let key = &self.bytes[start..middle];
+        let value = &self.bytes[middle..end];
         EntryRef { keyspace, key, value, tag, version, expires_at }
     }
 }

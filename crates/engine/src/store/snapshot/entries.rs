@@ -147,7 +147,9 @@ impl FormerEntries {
     /// Reads an entry of the chunk. `None` if it is not shown.
     fn read_entry(&self, location: Location) -> Result<Option<Found>> {
         let contents = self.snapshot.contents();
-        let (prefix, values, guard) = (&self.prefix, self.values, pin());
+        let prefix = &self.prefix;
+        let values = self.values;
+        let guard = pin();
         let found = self.read(location, |record| {
             if !record.key.starts_with(prefix) {
                 return Ok(None);
@@ -168,7 +170,8 @@ impl FormerEntries {
         if !key.starts_with(&self.prefix) {
             return Ok(None);
         }
-        let (contents, values) = (self.snapshot.contents(), self.values);
+        let contents = self.snapshot.contents();
+        let values = self.values;
         self.snapshot.read(&self.keyspace, key, &mut |record| values.entry(contents, record))
     }
 
@@ -200,7 +203,8 @@ pub(super) fn skip_other_sections(
     if segments.section_of.get().is_none() {
         return;
     }
-    let (mut slot, mut parts) = (None, None);
+    let mut slot = None;
+    let mut parts = None;
     chunk.retain(|location| {
         if slot.replace(location.slot()) != Some(location.slot()) {
             let segment = segments.get(*location, &pin()).cloned();

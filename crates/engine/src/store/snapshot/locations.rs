@@ -18,7 +18,8 @@ impl Snapshot {
         keyspace: &Keyspace,
     ) -> Result<(Vec<Location>, Vec<Error>)> {
         let Some(former) = self.find(keyspace)? else { return Ok(Default::default()) };
-        let (mut locations, mut failed) = (Vec::with_capacity(former.len as usize), Vec::new());
+        let mut locations = Vec::with_capacity(former.len as usize);
+        let mut failed = Vec::new();
         failed.extend(self.verify_displaced(former).err());
         match (&former.version, &former.state.index) {
             (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) => {

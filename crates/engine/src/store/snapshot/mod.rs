@@ -309,7 +309,8 @@ impl Snapshot {
             (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) => {
                 let guard = pin();
                 let keys = LogKeys { segments: &self.contents().segments, guard: &guard };
-                let (then, now) = (tree.view_of(kept, &guard), tree.view(&guard));
+                let then = tree.view_of(kept, &guard);
+                let now = tree.view(&guard);
                 then.equals_in(&now, range.bounds(), &keys)
             }
             (FormerIndex::Hashed(start), KeyIndex::Hashed(index)) => {

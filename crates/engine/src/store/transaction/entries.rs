@@ -55,7 +55,8 @@ impl<I> TransactionEntries<I> {
     }
 
     fn step(&mut self, end: End, read: Read<I>) -> Option<Result<Pair>> {
-        let (overlay, merge) = (&mut *self.overlay.lock(), &mut self.merge);
+        let overlay = &mut *self.overlay.lock();
+        let merge = &mut self.merge;
         let kind = overlay.keyspace.kind();
         let next = match kind {
             KeyspaceKind::Hashed => merge.next_hashed(overlay, read),
@@ -92,7 +93,8 @@ impl<I> Merge<I> {
         end: End,
         read: Read<I>,
     ) -> Result<Option<Pair>> {
-        let (mut removed, mut count): (Option<ops::Range<Vec<u8>>>, _) = (None, 0);
+        let mut removed: Option<ops::Range<Vec<u8>>> = None;
+        let mut count = 0;
         let mut from_scan = 0;
         let next = loop {
             let Some((key, stored)) = self.take_key(overlay, end, read)? else { break None };

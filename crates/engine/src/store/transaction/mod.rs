@@ -110,7 +110,8 @@ impl Transaction {
     /// The value of `key`, or `None`.
     pub fn get(&mut self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
         self.snapshot.check_store(keyspace)?;
-        let (number, key) = (keyspace.number(), key.as_ref());
+        let number = keyspace.number();
+        let key = key.as_ref();
         if let Some(overlay) = self.overlays.get(&number) {
             match overlay.lock().get(key) {
                 Some(Write::Set { value, .. }) => return Ok(Some(value.clone())),
@@ -194,7 +195,8 @@ impl Transaction {
         value: impl AsRef<[u8]>,
         expires_at: impl Into<UnixMillis>,
     ) -> Result<()> {
-        let (value, expires_at) = (value.as_ref().to_vec(), Some(expires_at.into()));
+        let value = value.as_ref().to_vec();
+        let expires_at = Some(expires_at.into());
         let write = if self.has_passed(expires_at) {
             Write::Remove
         } else {
@@ -286,7 +288,8 @@ impl Transaction {
         keyspace: &Keyspace,
         key: &[u8],
     ) -> Result<Option<(Sequence, Vec<u8>)>> {
-        let (core, number) = (keyspace.core(), keyspace.number());
+        let core = keyspace.core();
+        let number = keyspace.number();
         let in_flight = core.log_end.lock().in_flight.get(number, key);
         let copy = |record: &Record<'_>| (record.sequence, record.value.to_vec());
         let found = match in_flight {

@@ -58,7 +58,8 @@ pub fn run(
         if IS_COLD.get() {
             disk.evict_pages();
         }
-        let (contents, now) = (&history.after[index], disk.wall_clock());
+        let contents = &history.after[index];
+        let now = disk.wall_clock();
         let writes = step.apply(&mut contents.clone(), now);
         let may_be_unsynced = writes && durability != Durability::Always;
         let segments = may_be_unsynced.then(|| store.stats().segments);

@@ -182,7 +182,8 @@ pub fn long(steps: usize, seed: u64) -> Vec<Step> {
     let mut random = fastrand::Rng::with_seed(seed);
     let mut below = |end: usize| random.usize(..end);
     for _ in 0..steps {
-        let (number, length) = (below(12), [3, 40, 200, 900][below(4)]);
+        let number = below(12);
+        let length = [3, 40, 200, 900][below(4)];
         match below(27) {
             0..9 => script.set(number, length),
             9..13 => script.remove(number),

@@ -55,7 +55,8 @@ fn a_flipped_bit_in_a_closed_store() {
 fn corruption_of_a_killed_store() {
     let subject = Subject::new(Rest::Killed);
     let (last, start) = subject.last_commit();
-    let (mut unproven, mut taken_back) = (0_u64, 0_u64);
+    let mut unproven = 0_u64;
+    let mut taken_back = 0_u64;
     for (path, length) in subject.segments() {
         for offset in 0..length {
             let _context = Context(|| format!("{} byte {offset}", path.display()));
@@ -86,13 +87,15 @@ fn swapped_blocks() {
     for (a, length_a) in &files {
         for (b, length_b) in &files {
             for size in [64_u64, 512, 4096] {
-                let (blocks_a, blocks_b) = (length_a / size, length_b / size);
+                let blocks_a = length_a / size;
+                let blocks_b = length_b / size;
                 for block in 0..blocks_a.min(6) {
                     let other = (block + 1) % blocks_b.max(1);
                     if blocks_b == 0 || (a == b && block == other) {
                         continue;
                     }
-                    let (at_a, at_b) = (block * size, other * size);
+                    let at_a = block * size;
+                    let at_b = other * size;
                     let _context = Context(|| format!("{size}: {a:?} {at_a}, {b:?} {at_b}"));
                     let swap =
                         |disk: &SimDisk| disk.swap_blocks((a, at_a), (b, at_b), size as usize);
@@ -121,7 +124,8 @@ fn swapped_records() {
                 continue;
             }
             let swap = |disk: &SimDisk| {
-                let (from, to) = ((&*a.path, a.bytes.start), (&*b.path, b.bytes.start));
+                let from = (&*a.path, a.bytes.start);
+                let to = (&*b.path, b.bytes.start);
                 disk.swap_blocks(from, to, length as usize);
             };
             subject.judge(swap, &[a.clone(), b.clone()], Tail::Proven);

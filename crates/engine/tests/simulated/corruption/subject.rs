@@ -54,7 +54,8 @@ impl Subject {
         let disk = SimDisk::with_seed(1);
         let store = reopen(&disk, Durability::Always).unwrap();
         let mut contents = Contents::default();
-        let (mut number, mut older) = (0, Vec::new());
+        let mut number = 0;
+        let mut older = Vec::new();
         let mut set = |contents: &mut Contents, key_number: usize, length: usize| {
             number += 1;
             let bytes = value(&format!("value {number}"), length);

@@ -85,7 +85,8 @@ impl<'a> EveryCall<'a> {
         for plan in plans(&disk) {
             self.check(&disk, &end, plan, &progress);
         }
-        let (images, distinct) = (self.images, self.found.len());
+        let images = self.images;
+        let distinct = self.found.len();
         assert!(images > trace.len() as u64 / 10, "there was something to lose");
         eprintln!("{} calls, {images} images, {distinct} distinct", trace.len());
     }

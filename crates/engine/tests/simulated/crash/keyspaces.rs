@@ -217,7 +217,8 @@ impl Step {
         match self {
             Set(name, key, length) => keyspace(name)?.set(key, value(length)),
             Move(key, from, to) => {
-                let (from, to) = (keyspace(from)?, keyspace(to)?);
+                let from = keyspace(from)?;
+                let to = keyspace(to)?;
                 let value = from.get(key)?.unwrap();
                 let mut batch = WriteBatch::new();
                 batch.remove(key).in_keyspace(&to).set(key, value);

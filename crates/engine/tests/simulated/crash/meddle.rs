@@ -179,7 +179,8 @@ fn stale_store(gate: &Gate) -> (KvStore, Contents) {
 fn meddle(count: usize, write: &[(Bytes, Option<Bytes>)], work: fn(&KvStore)) -> bool {
     let gate = Gate::default();
     let (store, mut contents) = stale_store(&gate);
-    let (inside, written) = (store.clone(), write.to_vec());
+    let inside = store.clone();
+    let written = write.to_vec();
     gate.let_in(count, move || {
         for (key, value) in &written {
             match value {
@@ -252,7 +253,8 @@ fn a_log_with_a_gap_in_its_versions_goes_on() {
     let (store, _) = stale_store(&gate);
     store.close().unwrap();
     let store = KvStore::open_with(STORE, options).unwrap();
-    let (inside, watched) = (store.clone(), gate.clone());
+    let inside = store.clone();
+    let watched = gate.clone();
     let cut = Arc::<Mutex<Option<SimDisk>>>::default();
     let seen = Arc::clone(&cut);
     gate.let_in(0, move || {
@@ -372,8 +374,8 @@ fn a_value_stays_that_gets_another_deadline_while_it_is_copied() {
         let check = || {
             let found = reread(&gate.disk, CrashPlan::LoseUnsynced);
             for number in 0..MANY {
-                let (written, there) =
-                    (value(&format!("old {number}"), 600), &found.0[&key(number)]);
+                let written = value(&format!("old {number}"), 600);
+                let there = &found.0[&key(number)];
                 assert_eq!(store.get(key(number)).unwrap().as_ref(), Some(&written));
                 let expires = there.expires_at.is_some();
                 assert_eq!((&there.bytes, expires), (&written, number >= MANY / 2));
@@ -395,7 +397,8 @@ fn what_was_removed_while_it_was_copied_stays_hidden() {
     let calls = (0..).take_while(|count| {
         let gate = Gate::default();
         let store = large_store(&gate, Durability::Always);
-        let (inside, watched) = (store.clone(), gate.clone());
+        let inside = store.clone();
+        let watched = gate.clone();
         let images = Arc::<Mutex<Vec<SimDisk>>>::default();
         let seen = Arc::clone(&images);
         gate.let_in(*count, move || {
@@ -425,7 +428,8 @@ fn watch(gate: &Gate, images: Arc<Mutex<Vec<SimDisk>>>) {
 
 /// Looks at each value that was removed and still stands somewhere; says how many there are.
 fn check_births(disk: &SimDisk) -> usize {
-    let (mut sets, mut removes) = (Vec::new(), BTreeMap::new());
+    let mut sets = Vec::new();
+    let mut removes = BTreeMap::new();
     read_log(STORE, &Options::tiny().disk(Arc::new(disk.clone())), |record| {
         match record.operation {
             LogOperation::Set { key, .. } => sets.push((key, record.position.segment)),

@@ -63,7 +63,8 @@ fn assert_unfinished(disk: &SimDisk) {
 
 fn interrupt_everywhere(copy: fn(&SimDisk) -> Result<BackupReport>) {
     let written = written();
-    let (mut unfinished, mut finished) = (0, 0);
+    let mut unfinished = 0;
+    let mut finished = 0;
     for call in 1.. {
         let disk = written.crashed_image(CrashPlan::KillProcess);
         disk.crash_at(call);

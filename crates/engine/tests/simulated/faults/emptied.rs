@@ -381,7 +381,8 @@ fn a_backup_on_the_same_disk_stays_whole() {
         assert!(bench.store.remove(key(number)).unwrap());
     }
     bench.store.compact().unwrap();
-    let (space, files) = (bench.store.space(), bench.disk.files());
+    let space = bench.store.space();
+    let files = bench.disk.files();
     let count = bench.fill(1000);
     assert!(count > 100, "{count} keys fit: {space:?}, {files:?}");
 }

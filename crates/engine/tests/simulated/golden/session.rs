@@ -106,7 +106,8 @@ impl Session {
                 aryavarth::verify_directory(self.directory(), &self.options(), |_| {}).map(verified)
             }
             ["restore", from, to] => {
-                let (from, to) = (root().join(from), root().join(to));
+                let from = root().join(from);
+                let to = root().join(to);
                 let report = aryavarth::restore(from, to, &self.options(), |_| {})?;
                 Ok(format!("{} segments, {} bytes", report.segments, report.bytes))
             }
@@ -386,7 +387,8 @@ pub fn number(text: &str) -> u64 {
 
 fn entry_line(entry: &Entry) -> String {
     let expiry = entry.expires_at.map_or_else(String::new, |at| format!(" until {}", at.0));
-    let (key, value) = (show::text(&entry.key), show::text(&entry.value));
+    let key = show::text(&entry.key);
+    let value = show::text(&entry.value);
     format!("#{} {key} = {value}{expiry}", entry.version)
 }
 

@@ -45,7 +45,9 @@ pub fn record(record: &LogRecord) -> String {
             let id = |id: &Option<EntryId>| id.map_or("none".to_owned(), |id| id.to_string());
             let gone = if *is_here { "" } else { " gone" };
             let dead: String = dead.iter().map(|(a, b)| format!(" dead #{a}-#{b}")).collect();
-            let (purged, committed, vote) = (id(purged), id(committed), text(vote));
+            let purged = id(purged);
+            let committed = id(committed);
+            let vote = text(vote);
             format!("state {shard}{gone} vote {vote} purged {purged} committed {committed}{dead}")
         }
         LogOperation::Dictionary => "dictionary".to_owned(),
@@ -84,7 +86,9 @@ pub fn hex(bytes: &[u8]) -> String {
 pub fn manifest(bytes: &[u8]) -> String {
     let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
     let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("4 bytes"));
-    let (magic, version, count) = (text(&bytes[..7]), u32_at(8), u32_at(12));
+    let magic = text(&bytes[..7]);
+    let version = u32_at(8);
+    let count = u32_at(12);
     let origin = ["native", "KVS1, converting", "KVS1, converted"][bytes[48] as usize];
     let mut out = format!(
         "{magic} version {version}, origin {origin}, next segment {}, next sequence {}\n",
@@ -94,7 +98,9 @@ pub fn manifest(bytes: &[u8]) -> String {
     for entry in (0..count as usize).map(|number| 64 + number * 32) {
         let role = ["?", "log", "survivors"][bytes[entry + 24] as usize];
         let state = ["open", "sealed"][bytes[entry + 25] as usize];
-        let (id, synced, born) = (u64_at(entry), u64_at(entry + 8), u64_at(entry + 16));
+        let id = u64_at(entry);
+        let synced = u64_at(entry + 8);
+        let born = u64_at(entry + 16);
         writeln!(out, "segment {id}: {role}, {state}, synced to {synced}, born at #{born}")
             .expect("writing to a string");
     }

@@ -114,7 +114,8 @@ fn unless_crashed<T>(disk: &SimDisk, outcome: Result<T, Error>) -> Option<T> {
 fn is(store: &KvStore, handles: &Handles, states: &Logs, at_most: &Logs) -> bool {
     let mut expected = vec![Map::new()];
     for shard in SHARDS {
-        let (found, log) = (&handles[&shard], states.0.get(&shard).cloned().unwrap_or_default());
+        let found = &handles[&shard];
+        let log = states.0.get(&shard).cloned().unwrap_or_default();
         let state = found.state().unwrap();
         let vote = (log.term > 0).then(|| log.term.to_le_bytes().to_vec());
         if state.vote != vote || state.purged != log.purged || state.last != log.last() {
@@ -237,7 +238,8 @@ fn every_crash_leaves_a_prefix_of_what_was_done() {
     let trace = disk.trace();
     let changes =
         |call: &&Call| !matches!(call.kind, CallKind::Read | CallKind::ReadCopy | CallKind::List);
-    let (mut images, mut seen) = (0u64, HashSet::new());
+    let mut images = 0u64;
+    let mut seen = HashSet::new();
     for call in trace.iter().filter(changes) {
         let disk = SimDisk::with_seed(1);
         disk.crash_at(call.number);

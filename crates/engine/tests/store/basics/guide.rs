@@ -21,7 +21,8 @@ fn the_example_with_serde_runs() {
 #[test]
 fn all_examples_of_the_guide_are_tested() {
     let dense = |text: &str| text.split_whitespace().collect::<String>();
-    let (guide, tested) = (include_str!("../../../README.md"), dense(include_str!("guide.rs")));
+    let guide = include_str!("../../../README.md");
+    let tested = dense(include_str!("guide.rs"));
     let examples = guide.split("```rust\n").skip(1);
     let examples: Vec<_> = examples.map(|text| text.split("```").next().unwrap()).collect();
     assert!(examples.len() > 5);
@@ -208,7 +209,8 @@ fn snapshots() -> Result<()> {
 #[test]
 fn conditions() -> Result<()> {
     let store = KvStore::in_memory()?;
-    let (event, total) = ("event 17", "1");
+    let event = "event 17";
+    let total = "1";
     // Process each event once.
     let mut batch = WriteBatch::new();
     batch.require(event, Expected::Absent).set(event, "").set("total", total);

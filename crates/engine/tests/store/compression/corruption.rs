@@ -10,7 +10,8 @@ use super::{KEYS, check, compressed, has_compression_flag, key, open, options, s
 const PAGE: u64 = 4096;
 
 fn scrub(store: &KvStore) -> Vec<CorruptContent> {
-    let (mut scrub, mut found) = (store.begin_scrub().unwrap(), Vec::new());
+    let mut scrub = store.begin_scrub().unwrap();
+    let mut found = Vec::new();
     while store.scrub(&mut scrub, 1 << 20, |place| found.push(place.content)).unwrap()
         == ScanStatus::InProgress
     {}
@@ -105,7 +106,8 @@ fn without_a_dictionary_values_are_errors_and_are_kept() {
 #[test]
 fn a_corrupt_compressed_value_is_detected_and_repaired_in_place() {
     let disk = closed();
-    let (path, key) = (&segments(&disk)[0], key(77));
+    let path = &segments(&disk)[0];
+    let key = key(77);
     let place = disk.contents(path).windows(key.len()).position(|it| it == key.as_bytes()).unwrap();
     disk.flip_bit(path, (place + key.len() + 9) as u64, 0);
     let store = open(&disk, Compression::Always);

@@ -84,7 +84,8 @@ impl Harness {
     pub fn open(machine: Machine, setup: Setup) -> Harness {
         let store = open(&machine, setup, &machine.path("0"));
         let now = machine.disk().wall_clock();
-        let (reference, snapshots) = (Reference::default(), Snapshots::default());
+        let reference = Reference::default();
+        let snapshots = Snapshots::default();
         Harness { machine, setup, store, reference, snapshots, directories: 1, now }
     }
 
@@ -370,7 +371,8 @@ impl Harness {
         }
         // What a killed process leaves is what others see of its files.
         self.snapshots.drop_all();
-        let (from, to) = (self.store.directory().to_owned(), self.new_directory());
+        let from = self.store.directory().to_owned();
+        let to = self.new_directory();
         copy_directory(&from, &to);
         self.store = open(&self.machine, self.setup, &to);
         self.compare_all();
@@ -507,7 +509,8 @@ impl Harness {
         assert_eq!(keyspace.last().unwrap().as_ref(), live.last());
         let has_expired = keyspace.len() > live.len() as u64;
         for (rank, entry) in live.iter().enumerate() {
-            let (key, rest) = (&entry.key, live.len() - rank);
+            let key = &entry.key;
+            let rest = live.len() - rank;
             assert_eq!(keyspace.range(key..).count(), rest);
             let before = keyspace.range(..key).next_back().map(Result::unwrap);
             assert_eq!(before.as_ref(), rank.checked_sub(1).map(|before| &live[before]));

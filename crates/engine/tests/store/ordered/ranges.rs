@@ -18,7 +18,8 @@ fn number_of(key: &[u8]) -> usize {
 
 /// The numbers of all keys in order, read from one end on. `None` for each corrupt entry.
 fn read_all(events: &Keyspace, end: RangeEnd, check: impl Fn(usize, &[u8])) -> Vec<Option<usize>> {
-    let (mut range, mut seen) = (events.range(..), Vec::new());
+    let mut range = events.range(..);
+    let mut seen = Vec::new();
     loop {
         let next = match end {
             RangeEnd::Start => range.next_ref(),
@@ -63,7 +64,8 @@ fn a_range_is_read_from_both_ends() {
     assert!(events.iter().map(number).eq(expected.iter().copied()));
     assert!(events.range(..).rev().map(number).eq(expected.iter().rev().copied()));
     for step in [2, 3, 700] {
-        let (mut range, mut seen) = (events.range(..), (Vec::new(), Vec::new()));
+        let mut range = events.range(..);
+        let mut seen = (Vec::new(), Vec::new());
         for turn in 0.. {
             let is_front = turn % step == 0;
             let next = if is_front { range.next() } else { range.next_back() };
@@ -90,7 +92,8 @@ fn a_range_is_read_without_copies_of_its_entries() {
     let (store, expected) = filled(&disk);
     let events = ordered(&store);
     for end in [RangeEnd::Start, RangeEnd::End] {
-        let (mut range, mut seen) = (events.range(..), Vec::new());
+        let mut range = events.range(..);
+        let mut seen = Vec::new();
         let next = [aryavarth::Range::next_ref, aryavarth::Range::next_back_ref][end as usize];
         while let Some(entry) = next(&mut range).unwrap() {
             assert_eq!(entry.value, [7; 20]);
@@ -120,7 +123,9 @@ fn both_ends_of_a_range_meet_while_keys_change() {
         let events = ordered(&store);
         let set = |at, turn: usize| events.set(key(at), format!("{} {turn}", key(at))).unwrap();
         (0..4000).step_by(2).for_each(|at| set(at, 0));
-        let (mut range, mut front, mut back) = (events.range(..), Vec::new(), Vec::new());
+        let mut range = events.range(..);
+        let mut front = Vec::new();
+        let mut back = Vec::new();
         for turn in 0.. {
             let is_front = turn % 3 > 0;
             let next = if is_front { range.next_ref() } else { range.next_back_ref() };
@@ -213,7 +218,8 @@ fn a_view_lists_the_records_of_a_range() {
     let events = ordered(&store);
     for at in (0..3000).step_by(37) {
         for length in [0, 1, 2, 5, 300] {
-            let (from, to) = (key(at), key(at + length));
+            let from = key(at);
+            let to = key(at + length);
             let listed = |end| {
                 events.in_order(|view| {
                     let records = view.between((from.as_bytes(), to.as_bytes()), end)?;
@@ -239,7 +245,8 @@ fn a_stretch_is_read_at_one_moment() {
     let accounts = ordered(&store);
     let money = |entry: Entry| u64::from_le_bytes(entry.value.try_into().unwrap());
     (0..ACCOUNTS).for_each(|at| accounts.set(key(at), 100_u64.to_le_bytes()).unwrap());
-    let (is_over, has_read) = (AtomicBool::new(false), AtomicBool::new(false));
+    let is_over = AtomicBool::new(false);
+    let has_read = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
             while !is_over.load(Ordering::Relaxed) {
@@ -250,7 +257,8 @@ fn a_stretch_is_read_at_one_moment() {
         });
         aryavarth_testkit::eventually("the reader begins", || has_read.load(Ordering::Relaxed));
         for round in 0..5000 {
-            let (from, to) = (round * 7 % ACCOUNTS, round * 5 % ACCOUNTS);
+            let from = round * 7 % ACCOUNTS;
+            let to = round * 5 % ACCOUNTS;
             let [have, other] =
                 [from, to].map(|at| money(accounts.get_entry(key(at)).unwrap().unwrap()));
             if from == to || have == 0 {

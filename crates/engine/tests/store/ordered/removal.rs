@@ -95,10 +95,12 @@ fn a_transaction_removes_a_range() {
 fn a_removal_has_one_moment_among_other_writes() {
     let disk = SimDisk::new();
     let store = open(&disk);
-    let (events, is_over) = (ordered(&store), AtomicBool::new(false));
+    let events = ordered(&store);
+    let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for thread in 0..3 {
-            let (events, is_over) = (&events, &is_over);
+            let events = &events;
+            let is_over = &is_over;
             scope.spawn(move || {
                 for round in 0.. {
                     if is_over.load(Ordering::Relaxed) {

@@ -16,7 +16,8 @@ fn a_run_does_not_see_half_of_a_batch_that_was_in_flight() -> Result<()> {
         let directory = tempfile::tempdir().unwrap();
         let store = KvStore::open(directory.path())?;
         // Stops the commit thread, so that the second batch stays in flight.
-        let ((stop, stopped), (resume, resumed)) = (mpsc::channel(), mpsc::channel());
+        let (stop, stopped) = mpsc::channel();
+        let (resume, resumed) = mpsc::channel();
         store.submit(WriteBatch::new().set("other", ""), move |_| {
             stop.send(()).unwrap();
             resumed.recv().unwrap()

@@ -52,14 +52,16 @@ fn a_range_conflicts_only_as_far_as_it_was_read() {
 fn iterators_between_writes_agree_with_copies_of_a_map() {
     let store = KvStore::in_memory().unwrap();
     let keys = store.keyspace("keys", Keyspace::ordered()).unwrap();
-    let (mut model, mut random) = (BTreeMap::new(), fastrand::Rng::with_seed(1));
+    let mut model = BTreeMap::new();
+    let mut random = fastrand::Rng::with_seed(1);
     // Includes the empty key, and keys without another one between them.
     let any_key = |random: &mut fastrand::Rng| -> Vec<u8> {
         (0..random.u8(..4)).map(|_| random.u8(..3)).collect()
     };
     for _ in 0..300 {
         let done: Result<()> = store.transaction(|tx| {
-            let (mut open, sets) = (Vec::new(), random.u8(1..7));
+            let mut open = Vec::new();
+            let sets = random.u8(1..7);
             for step in 0..200 {
                 let key = any_key(&mut random);
                 match random.u8(..20) {
@@ -133,7 +135,8 @@ fn draining_a_queue_does_not_read_the_removed_keys_again_and_again() {
         disk.calls() - before
     };
     for jobs_per_range in [1, 2] {
-        let (few, many) = (reads(200, jobs_per_range), reads(800, jobs_per_range));
+        let few = reads(200, jobs_per_range);
+        let many = reads(800, jobs_per_range);
         assert!(many < 5 * few, "{few} and {many} calls of the disk");
     }
 }

@@ -40,7 +40,8 @@ fn writes_that_bypass_a_transaction_are_refused() {
     with_stores(|store| {
         let keys = store.keyspace("keys", Keyspace::ordered()).unwrap();
         keys.set("a", "old").unwrap();
-        let (before, other) = (keys.get_entry("a").unwrap(), KvStore::in_memory().unwrap());
+        let before = keys.get_entry("a").unwrap();
+        let other = KvStore::in_memory().unwrap();
         for write in WRITES {
             let refused = store.transaction(|tx| {
                 tx.get(&keys, "a")?;
@@ -83,7 +84,8 @@ fn each_kind_of_write_waits_for_a_turn() {
 fn a_long_transaction_finishes_beside_writers_and_loses_no_update() {
     const KEYS: u64 = 2000;
     with_stores(|store| {
-        let (is_done, mut runs) = (AtomicBool::new(false), 0);
+        let is_done = AtomicBool::new(false);
+        let mut runs = 0;
         let raised = |value| (number(value).unwrap_or(0) + 1).to_le_bytes();
         let write = || {
             let keys = (0..KEYS).cycle().take_while(|_| !is_done.load(Ordering::Relaxed));
@@ -136,7 +138,8 @@ fn a_lease_that_expires_during_a_turn_is_a_conflict() -> Result<()> {
     ];
     for has_lease in reads {
         let disk = SimDisk::new();
-        let (store, mut runs) = (simulated(&disk), 0);
+        let store = simulated(&disk);
+        let mut runs = 0;
         store.set("lease", "")?;
         store.transaction(|tx| {
             runs += 1;
@@ -156,7 +159,8 @@ fn a_lease_that_expires_during_a_turn_is_a_conflict() -> Result<()> {
 
 #[test]
 fn a_transaction_that_waits_for_the_writer_in_its_way_ends() {
-    let (store, mut runs) = (simulated(&SimDisk::new()), 0);
+    let store = simulated(&SimDisk::new());
+    let mut runs = 0;
     let endless = store.transaction(|tx| {
         runs += 1;
         // Clearing appends nothing, and is a conflict, too.
@@ -170,7 +174,8 @@ fn a_transaction_that_waits_for_the_writer_in_its_way_ends() {
 
 #[test]
 fn a_thread_can_write_after_a_panic_in_its_turn() {
-    let (store, mut runs) = (KvStore::in_memory().unwrap(), 0);
+    let store = KvStore::in_memory().unwrap();
+    let mut runs = 0;
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         store.transaction(|tx| {
             runs += 1;
@@ -186,7 +191,8 @@ fn a_thread_can_write_after_a_panic_in_its_turn() {
 
 #[test]
 fn a_slow_update_finishes_beside_a_writer_and_refuses_direct_writes() {
-    let (store, is_done) = (KvStore::in_memory().unwrap(), AtomicBool::new(false));
+    let store = KvStore::in_memory().unwrap();
+    let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
             (0..10_000).any(|_| {
@@ -228,7 +234,8 @@ fn an_update_writes_before_the_writers_that_have_waited_for_its_turn() {
 
 #[test]
 fn an_update_that_waits_for_the_writer_in_its_way_ends() {
-    let (store, mut runs) = (simulated(&SimDisk::new()), 0);
+    let store = simulated(&SimDisk::new());
+    let mut runs = 0;
     let endless = store.update("a", |_| {
         runs += 1;
         assert!(runs <= 8 + 3);

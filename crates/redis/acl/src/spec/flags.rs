@@ -50,7 +50,9 @@ macro_rules! named_bits {
 
             /// Parses names, a space apart. In a constant, an unknown name does not compile.
             pub const fn parse(text: &str) -> $name {
-                let (text, mut start, mut set) = (text.as_bytes(), 0, $name::NONE);
+                let text = text.as_bytes();
+                let mut start = 0;
+                let mut set = $name::NONE;
                 while start < text.len() {
                     let mut end = start;
                     while end < text.len() && text[end] != b' ' {

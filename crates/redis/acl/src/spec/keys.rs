@@ -218,7 +218,8 @@ impl Spec {
         for spec in self.key_specs.as_slice() {
             let Begin::Index(begin) = spec.begin else { continue };
             let FindKeys::Range { last, step, .. } = spec.find else { continue };
-            let (begin, last) = (i64::from(begin), i64::from(last));
+            let begin = i64::from(begin);
+            let last = i64::from(last);
             if whole.first == 0 {
                 whole.first = begin;
             }
@@ -286,7 +287,8 @@ impl<A: Arguments + ?Sized> Keys<'_, A> {
         self.flags = spec.flags;
         match spec.find {
             FindKeys::Range { last, step, limit } => {
-                let (first, after) = (begin as isize, count as isize);
+                let first = begin as isize;
+                let after = count as isize;
                 let last = match (last as isize, limit) {
                     (last @ 0.., _) => first + last,
                     (last, 0) => after + last,

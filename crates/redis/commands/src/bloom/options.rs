@@ -58,7 +58,8 @@ fn reservation(args: Args<'_>) -> Result<Parameters, &'static str> {
 /// and the items.
 pub(super) fn of_insert(args: Args<'_>) -> Result<(Option<Parameters>, Args<'_>), CommandError> {
     const INCOMPLETE: CommandError = CommandError::WrongArguments("bf.insert");
-    let (mut parameters, mut may_create) = (Parameters::default(), true);
+    let mut parameters = Parameters::default();
+    let mut may_create = true;
     let mut words = args.iter().enumerate().skip(2);
     while let Some((at, word)) = words.next() {
         let mut value = || words.next().map(|(_, value)| value).ok_or(INCOMPLETE);

@@ -22,7 +22,8 @@ pub(super) fn reserve(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (key, it) = (&args[1], options::of_reserve(args)?);
+    let key = &args[1];
+    let it = options::of_reserve(args)?;
     let (None, value) = cx.value::<Bloom>(key)? else {
         return Err(CommandError::text("ERR item exists"));
     };
@@ -115,7 +116,8 @@ pub(super) fn loadchunk(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     const EVENT: &str = "bf.loadchunk";
-    let (key, piece) = (&args[1], &args[3]);
+    let key = &args[1];
+    let piece = &args[3];
     let cursor =
         parse_i64(&args[2]).ok_or(CommandError::text("ERR Second argument must be numeric"))?;
     match cx.value::<Bloom>(key)? {

@@ -68,7 +68,8 @@ fn restore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 
 fn parse(args: Args<'_>) -> Result<Options, CommandError> {
     let mut options = Options { if_taken: IfTaken::Keep, base: Base::Now };
-    let (mut idle, mut frequency) = (None, None);
+    let mut idle = None;
+    let mut frequency = None;
     let mut number = 4;
     while number < args.len() {
         let has_value = number + 1 < args.len();

@@ -66,7 +66,8 @@ const SAME: CommandError = CommandError::text("ERR source and destination object
 
 /// `RENAME key newkey`
 fn rename(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (from, to) = (&args[1], &args[2]);
+    let from = &args[1];
+    let to = &args[2];
     if from != to {
         cx.key(from).rename(to)?;
     } else if !cx.exists(from)? {
@@ -78,7 +79,8 @@ fn rename(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 
 /// `RENAMENX key newkey`
 fn rename_nx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (from, to) = (&args[1], &args[2]);
+    let from = &args[1];
+    let to = &args[2];
     if !cx.exists(from)? {
         return Err(CommandError::NoSuchKey);
     }
@@ -93,7 +95,8 @@ fn rename_nx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
 
 /// `MOVE key db`
 fn move_key(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (key, database) = (&args[1], database::parse(cx, &args[2])?);
+    let key = &args[1];
+    let database = database::parse(cx, &args[2])?;
     if database == cx.database() {
         return Err(SAME);
     }
@@ -104,8 +107,11 @@ fn move_key(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
 
 /// `COPY source destination [DB destination-db] [REPLACE]`
 fn copy(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (from, to) = (&args[1], &args[2]);
-    let (mut if_taken, mut database, mut number) = (IfTaken::Keep, cx.database(), 3);
+    let from = &args[1];
+    let to = &args[2];
+    let mut if_taken = IfTaken::Keep;
+    let mut database = cx.database();
+    let mut number = 3;
     while number < args.len() {
         if args.is(number, "REPLACE") {
             if_taken = IfTaken::Replace;

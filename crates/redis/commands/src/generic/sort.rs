@@ -63,7 +63,8 @@ const ALPHA: Argument = arg::token("sorting", "ALPHA").optional();
 
 /// The number of the key that `SORT` stores its result in. The last `STORE` counts.
 fn target(args: &dyn Arguments) -> Option<usize> {
-    let (mut number, mut found) = (2, None);
+    let mut number = 2;
+    let mut found = None;
     while number < args.count() {
         let is = |option: &str| args.argument(number).eq_ignore_ascii_case(option.as_bytes());
         if is("STORE") && number + 1 < args.count() {
@@ -182,7 +183,8 @@ fn follow(
         return Ok(Some(element.to_vec()));
     }
     let Some(star) = pattern.iter().position(|byte| *byte == b'*') else { return Ok(None) };
-    let (before, behind) = (&pattern[..star], &pattern[star + 1..]);
+    let before = &pattern[..star];
+    let behind = &pattern[star + 1..];
     let arrow = behind.windows(2).position(|bytes| bytes == b"->");
     let (behind, field) = match arrow.filter(|arrow| arrow + 2 < behind.len()) {
         Some(arrow) => (&behind[..arrow], Some(&behind[arrow + 2..])),
@@ -302,7 +304,8 @@ fn store(
     patterns: &[&[u8]],
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (mut values, mut bytes) = (Vec::new(), 0);
+    let mut values = Vec::new();
+    let mut bytes = 0;
     for element in &elements {
         for pattern in patterns {
             let value = follow(cx, pattern, element)?.unwrap_or_default();

@@ -30,7 +30,8 @@ pub(super) enum Stored {
 /// The number of the key that `GEORADIUS` stores its result in, and the scores there. The last
 /// `STORE` or `STOREDIST` counts. The options begin at argument `from`.
 pub(super) fn target(args: &dyn Arguments, from: usize) -> Option<(usize, Stored)> {
-    let (mut number, mut found) = (from, None);
+    let mut number = from;
+    let mut found = None;
     while number + 1 < args.count() {
         let is = |option: &str| args.argument(number).eq_ignore_ascii_case(option.as_bytes());
         let stored = match number {
@@ -145,7 +146,8 @@ impl<'a> Query<'a> {
             return Err(CommandError::text("ERR height or width cannot be negative"));
         }
         self.unit = parse_unit(unit)?;
-        let (width, height) = (self.unit.to_meters(width), self.unit.to_meters(height));
+        let width = self.unit.to_meters(width);
+        let height = self.unit.to_meters(height);
         self.shape = Some(Shape::Box { width, height });
         Ok(())
     }
@@ -197,7 +199,8 @@ impl<'a> Query<'a> {
         set: Option<&SortedSet>,
     ) -> Result<usize, CommandError> {
         let has = |word: &str, values: usize| args.is(0, word) && args.len() > values;
-        let (taker, origin) = (self.taker, self.center.map(|(origin, _)| origin));
+        let taker = self.taker;
+        let origin = self.center.map(|(origin, _)| origin);
         if has("COUNT", 1) {
             let count = usize::try_from(parse_integer(&args[1])?).ok().filter(|count| *count > 0);
             self.count = Some(count.ok_or(CommandError::text("ERR COUNT must be > 0"))?);

@@ -143,7 +143,8 @@ fn expire(
     let parsed = parse_deadline(cx, &args[2], unit)
         .and_then(|deadline| Ok((deadline, parse_names(args, first, NOT_POSITIVE_OF_EXPIRE)?)));
     let (deadline, names) = after_type(cx, &args[1], parsed)?;
-    let (condition, now) = (condition.unwrap_or_default(), cx.now());
+    let condition = condition.unwrap_or_default();
+    let now = cx.now();
     let outcomes = cx.hash(&args[1]).change(names.iter(), |fields| {
         let expire = |name| set_deadline(fields, name, deadline, condition, now);
         let outcomes: Vec<Outcome> = names.iter().map(expire).collect();

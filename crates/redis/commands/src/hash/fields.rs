@@ -29,7 +29,8 @@ pub(super) fn parse_names(
         ));
     }
     let count = args.get(from + 1).and_then(integer::parse_i64).filter(|count| *count > 0);
-    let (count, names) = (count.ok_or(not_positive)?, args.from(from + 2));
+    let count = count.ok_or(not_positive)?;
+    let names = args.from(from + 2);
     if usize::try_from(count) != Ok(names.len()) {
         return Err(CommandError::text(
             "ERR The `numfields` parameter must match the number of arguments",

@@ -76,7 +76,8 @@ fn hgetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let moved = move_options(args, 1);
     let args = moved.as_ref().map_or(args, OwnedRequest::args);
     let parsed = parse_hgetex(cx, args);
-    let ((lifetime, names), now) = (after_type(cx, &args[1], parsed)?, cx.now());
+    let (lifetime, names) = after_type(cx, &args[1], parsed)?;
+    let now = cx.now();
     cx.hash(&args[1]).change(names.iter(), |fields| {
         let mut event = None;
         reply.array(names.len());
@@ -177,10 +178,14 @@ struct SetOptions<'a> {
 impl<'a> SetOptions<'a> {
     fn parse(cx: &Context<'_, '_>, args: Args<'a>) -> Result<SetOptions<'a>, CommandError> {
         const WRONG_NUMBER: CommandError = CommandError::WrongArguments("hsetex");
-        let (mut needs_key, mut condition, mut lifetime, mut number) = (None, None, None, 2);
+        let mut needs_key = None;
+        let mut condition = None;
+        let mut lifetime = None;
+        let mut number = 2;
         while !args.is(number, "FIELDS") {
             let option = args.get(number).ok_or(WRONG_NUMBER)?;
-            let (unit, is_kept) = (parse_unit(option), option.eq_ignore_ascii_case(b"KEEPTTL"));
+            let unit = parse_unit(option);
+            let is_kept = option.eq_ignore_ascii_case(b"KEEPTTL");
             if let Some(new) = Condition::parse(option) {
                 if condition.replace(new).is_some() {
                     return Err(CommandError::text(
@@ -236,7 +241,8 @@ fn hsetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
         reply.integer(0);
         return Ok(());
     }
-    let (mut hash, names) = (cx.hash(&args[1]), fields.iter().step_by(2));
+    let mut hash = cx.hash(&args[1]);
+    let names = fields.iter().step_by(2);
     let is_met = |stored: &mut NamedFields| {
         condition.is_none_or(|condition| {
             let is_present = condition == Condition::AllPresent;

@@ -65,7 +65,8 @@ fn change<T>(
     needs: Needs<'_>,
     edit: impl FnOnce(&mut Value, &View<'_>, &mut Budget<'_>) -> Result<Vec<Option<T>>, Failure>,
 ) -> Result<Results<T>, CommandError> {
-    let (mut document, mut steps) = (open(cx, key)?, Steps::new());
+    let mut document = open(cx, key)?;
+    let mut steps = Steps::new();
     if !document.exists() {
         return Err(NO_KEY);
     }
@@ -92,7 +93,8 @@ pub(super) fn compute(
     arithmetic: Arithmetic,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (is_text, mut text) = (reply.protocol() == Protocol::Two, None);
+    let is_text = reply.protocol() == Protocol::Two;
+    let mut text = None;
     let results = change(cx, &args[1], args.get(2), Needs::End, |root, view, budget| {
         let Value::Number(right) = operand(&args[3], budget)? else {
             return Err(CommandError::text("bad input number").into());
@@ -170,7 +172,8 @@ pub(super) fn strappend(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     at_most(cx, args, 4)?;
-    let (path, argument) = (args.get(2).filter(|_| args.len() == 4), &args[args.len() - 1]);
+    let path = args.get(2).filter(|_| args.len() == 4);
+    let argument = &args[args.len() - 1];
     let results = change(cx, &args[1], path, Needs::End, |root, view, budget| {
         let Value::String(suffix) = operand(argument, budget)? else {
             return Err(unexpected("string", &clipped(argument)).into());
@@ -252,7 +255,8 @@ pub(super) fn arrtrim(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (first, last) = (integer(&args[3])?, integer(&args[4])?);
+    let first = integer(&args[3])?;
+    let last = integer(&args[4])?;
     let results =
         change(cx, &args[1], args.get(2), Needs::Trim(first, last), |root, view, budget| {
             Ok(edit::each(root, &view.path, budget, |value, _, budget| {

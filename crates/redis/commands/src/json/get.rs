@@ -18,7 +18,8 @@ pub(super) fn get(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (document, mut steps) = (open(cx, &args[1])?, Steps::new());
+    let document = open(cx, &args[1])?;
+    let mut steps = Steps::new();
     let (layout, paths) = steps.count(cx, |budget| options(args.from(2), budget))?;
     let text = match &paths[..] {
         _ if !document.exists() => None,
@@ -38,7 +39,8 @@ pub(super) fn mget(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let (keys, path) = args.from(1).split_at(args.len() - 2);
-    let (mut documents, mut length) = (Vec::new(), 0);
+    let mut documents = Vec::new();
+    let mut length = 0;
     for key in keys.iter() {
         let found = match Document::open(cx, key) {
             Err(error) if error.is_wrong_type() => None,
@@ -51,7 +53,8 @@ pub(super) fn mget(
     let mut steps = Steps::new();
     let path = steps.path(cx, path.get(0))?;
     // All texts are read first: a lack of memory is an error, but a long reply ends the connection.
-    let (mut texts, mut length) = (Vec::new(), 0);
+    let mut texts = Vec::new();
+    let mut length = 0;
     for found in documents {
         let text =
             found.map_or(Ok(None), |it| of_path(cx, it, &path, Layout::default(), &mut steps))?;
@@ -69,7 +72,8 @@ fn options<'a>(
     args: Args<'a>,
     budget: &mut Budget<'_>,
 ) -> Result<(Layout<'a>, Vec<Path>), Failure> {
-    let (mut layout, mut paths) = (Layout::default(), Vec::new());
+    let mut layout = Layout::default();
+    let mut paths = Vec::new();
     let mut words = args.iter();
     while let Some(word) = words.next() {
         let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
@@ -133,9 +137,12 @@ fn of_paths(
     layout: Layout<'_>,
     steps: &mut Steps,
 ) -> Result<Vec<u8>, CommandError> {
-    let (are_old, mut seen) = (paths.iter().all(Path::is_old), HashSet::new());
+    let are_old = paths.iter().all(Path::is_old);
+    let mut seen = HashSet::new();
     let paths: Vec<_> = paths.iter().filter(|path| seen.insert(path.as_str())).collect();
-    let (mut views, mut length, mut whole) = (Vec::new(), 0, Value::Null);
+    let mut views = Vec::new();
+    let mut length = 0;
+    let mut whole = Value::Null;
     for path in &paths {
         let view = View::load(cx, &mut document, path, Needs::All)?;
         length += view.text.len();

@@ -32,7 +32,8 @@ fn inspect(
     show: impl Fn(&Value, usize, &mut Reply<'_>, &mut Budget<'_>) -> Result<Option<()>, JsonError>,
     otherwise: fn(Lack<'_>, &Path, &mut Reply<'_>) -> CommandResult,
 ) -> CommandResult {
-    let (mut document, mut steps) = (open(cx, &target[0])?, Steps::new());
+    let mut document = open(cx, &target[0])?;
+    let mut steps = Steps::new();
     let path = steps.path(cx, target.get(1))?;
     if !document.exists() {
         return otherwise(Lack::Key, &path, reply);

@@ -67,7 +67,8 @@ fn write_at(
     how: Write,
     steps: &mut Steps,
 ) -> Result<bool, CommandError> {
-    let (path, new) = (steps.path(cx, Some(path))?, steps.parse(cx, new)?);
+    let path = steps.path(cx, Some(path))?;
+    let new = steps.parse(cx, new)?;
     let needs = match (document.exists(), how) {
         (false, Write::OnlyReplace) => return Ok(false),
         (true, Write::OnlyAdd) if path.is_whole() => return Ok(false),
@@ -100,7 +101,9 @@ pub(super) fn mset(
     if args.len() % 3 != 1 {
         return Err(CommandError::WrongArguments("json.mset"));
     }
-    let (mut documents, mut places, mut length) = (Vec::new(), HashMap::new(), 0);
+    let mut documents = Vec::new();
+    let mut places = HashMap::new();
+    let mut length = 0;
     for key in args.from(1).iter().step_by(3) {
         if *places.entry(key).or_insert(documents.len()) == documents.len() {
             let document = open(cx, key)?;
@@ -126,7 +129,8 @@ pub(super) fn del(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     at_most(cx, args, 3)?;
-    let (mut document, mut steps) = (open(cx, &args[1])?, Steps::new());
+    let mut document = open(cx, &args[1])?;
+    let mut steps = Steps::new();
     let path = steps.path(cx, args.get(2))?;
     let mut count = usize::from(document.exists());
     if document.exists() && !path.is_whole() {

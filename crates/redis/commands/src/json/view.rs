@@ -69,7 +69,8 @@ impl<'p> View<'p> {
             let text = document.text(cx)?;
             return Ok(View { text, path: Cow::Borrowed(path), omitted: 0, origin: None });
         };
-        let (mut container, mut places) = (tree.container(NodeNumber::FIRST)?, Vec::new());
+        let mut container = tree.container(NodeNumber::FIRST)?;
+        let mut places = Vec::new();
         let loaded = loop {
             let length = container.length as usize;
             let (child, place) = match (path.cover(places.len(), length), container.kind) {

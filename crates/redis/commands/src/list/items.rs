@@ -210,7 +210,8 @@ fn llen(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 
 /// `LRANGE key start stop`
 fn lrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (start, stop) = (parse_integer(&args[2])?, parse_integer(&args[3])?);
+    let start = parse_integer(&args[2])?;
+    let stop = parse_integer(&args[3])?;
     cx.list(&args[1]).show_range(start, stop, reply)
 }
 

@@ -220,7 +220,8 @@ fn lmovem(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 
 /// `BLMOVEM source destination LEFT|RIGHT LEFT|RIGHT timeout [COUNT|EXACTLY count OBO|BULK]`
 fn blmovem(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (ends, timeout) = (parse_ends(args)?, BlockTimeout::seconds(&args[5])?);
+    let ends = parse_ends(args)?;
+    let timeout = BlockTimeout::seconds(&args[5])?;
     let transfer = parse_transfer(ends, args.from(6))?;
     match move_many(cx, args, transfer, reply)? {
         Outcome::Item => Ok(()),

@@ -192,7 +192,8 @@ fn parse_counted<'a>(
     if keys.len() < count {
         return Err(CommandError::text("ERR Number of keys can't be greater than number of args"));
     }
-    let (mut limit, mut number) = (usize::MAX, 0);
+    let mut limit = usize::MAX;
+    let mut number = 0;
     while number < options.len() {
         if ignored.is_some_and(|ignored| options.is(number, ignored)) {
             number += 1;

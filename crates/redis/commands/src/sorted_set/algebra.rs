@@ -162,7 +162,8 @@ fn read(
     let distinct = DistinctKeys::of(args.iter().take(behind).skip(at + 1));
     let sets = Operands::open(cx, distinct.keys, [ValueType::SortedSet, ValueType::Set])?;
     let inputs = distinct.places.into_iter().map(|place| Input { place, weight: 1.0 }).collect();
-    let (aggregate, scores) = (Aggregate::Sum, Scores::Hidden);
+    let aggregate = Aggregate::Sum;
+    let scores = Scores::Hidden;
     let mut request = Request { sets, inputs, aggregate, scores, limit: usize::MAX };
     request.parse_options(args.from(behind), operation, purpose)?;
     Ok(request)

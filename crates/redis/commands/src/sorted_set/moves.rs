@@ -109,7 +109,8 @@ fn zmove(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 
 /// `BZMOVE source destination MIN | MAX timeout [COUNT count]`
 fn bzmove(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (source, target) = (&args[1], &args[2]);
+    let source = &args[1];
+    let target = &args[2];
     let end = parse_end(args, 3)?;
     let timeout = BlockTimeout::seconds(&args[4])?;
     let count = parse_count(args.from(5), 1)?;
@@ -132,7 +133,9 @@ fn zmovemember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 
 /// Parses `MEMBERS num-members member …`, and `NX` or `XX` before or after it.
 fn parse_members(mut rest: Args<'_>) -> Result<(Args<'_>, Presence), CommandError> {
-    let (mut members, mut nx, mut xx) = (None, false, false);
+    let mut members = None;
+    let mut nx = false;
+    let mut xx = false;
     while !rest.is_empty() {
         if rest.is(0, "NX") && !nx {
             (nx, rest) = (true, rest.from(1));

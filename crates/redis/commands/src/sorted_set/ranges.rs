@@ -139,7 +139,9 @@ fn parse(
     let (Some(first), Some(last)) = (args.get(0), args.get(1)) else {
         return Err(CommandError::Syntax);
     };
-    let (mut offset, mut count, mut scores) = (0, -1, Scores::Hidden);
+    let mut offset = 0;
+    let mut count = -1;
+    let mut scores = Scores::Hidden;
     let mut number = 2;
     while number < args.len() {
         if purpose == Purpose::Reply && args.is(number, "WITHSCORES") {

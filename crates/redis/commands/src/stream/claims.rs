@@ -71,7 +71,8 @@ fn xclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
         return Ok(());
     }
     let ids: Vec<_> = args.iter().skip(5).map_while(|text| StreamId::parse(text, 0).ok()).collect();
-    let (now, mut claimed) = (cx.beginning(), CountedItems::new(reply));
+    let now = cx.beginning();
+    let mut claimed = CountedItems::new(reply);
     // Only a rewritten append-only file has these options in this order. It lists all pending ids.
     let is_rewritten = args.len() == 12 && args.is(10, "JUSTID") && args.is(11, "FORCE");
     let keeps_deleted = is_rewritten && cx.caller.sender.is_trusted();
@@ -89,7 +90,8 @@ fn xclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 /// Parses the arguments of `XCLAIM` that precede and follow its ids.
 fn parse_claim(min_idle: &[u8], options: Args<'_>, now: Now) -> Result<Claim, CommandError> {
     let min_idle = parse_i64(min_idle, "ERR Invalid min-idle-time argument for XCLAIM")?;
-    let (mut claim, mut delivered_at) = (Claim::new(min_idle, now.time), now.time);
+    let mut claim = Claim::new(min_idle, now.time);
+    let mut delivered_at = now.time;
     let mut at = 0;
     while let Some(option) = options.get(at) {
         match (option.to_ascii_uppercase().as_slice(), options.get(at + 1)) {
@@ -142,7 +144,8 @@ fn xautoclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     let min_idle = parse_i64(&args[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
     let start = StreamId::parse_start(&args[5]).map_err(CommandError::because)?;
     let mut claim = Claim::new(min_idle, now);
-    let (mut count, mut at) = (DEFAULT_COUNT, 6);
+    let mut count = DEFAULT_COUNT;
+    let mut at = 6;
     while at < args.len() {
         match args.get(at + 1) {
             Some(value) if args.is(at, "COUNT") => {
@@ -154,7 +157,8 @@ fn xautoclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         }
         at += 1;
     }
-    let (mut stream, mut claimed) = (cx.stream(&args[1]), CountedItems::new(reply));
+    let mut stream = cx.stream(&args[1]);
+    let mut claimed = CountedItems::new(reply);
     let take = |entry: &Entry<'_>, claim: &Claim| write_claimed(&mut claimed.add(), entry, claim);
     let (next, deleted) =
         stream.group(&args[2]).claim_from(&args[3], (start, count), &claim, take)?;

@@ -66,7 +66,9 @@ const WRONG_COUNT: CommandError =
 
 /// Parses `[KEEPREF|DELREF|ACKED] IDS count id …`. The ids may precede the policy.
 fn parse_options(options: Args<'_>) -> Result<(DeletionPolicy, Args<'_>), CommandError> {
-    let (mut policy, mut ids, mut at) = (None, None, 0);
+    let mut policy = None;
+    let mut ids = None;
+    let mut at = 0;
     while let Some(word) = options.get(at) {
         if policy.is_none()
             && let Some(named) = parse_policy(word)

@@ -208,7 +208,8 @@ fn range(
 fn xsetid(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let parse = |text| StreamId::parse(text, 0).map_err(CommandError::because);
     let last_id = parse(&args[2])?;
-    let (mut entries_added, mut max_deleted_id) = (None, StreamId::MIN);
+    let mut entries_added = None;
+    let mut max_deleted_id = StreamId::MIN;
     // A backup or a file sets the counters that the stream had, even if they have overflowed.
     let is_replayed = cx.caller.sender.is_trusted();
     for at in (3..args.len()).step_by(2) {

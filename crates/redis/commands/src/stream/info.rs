@@ -112,7 +112,8 @@ const DEFAULT_COUNT: usize = 10;
 
 /// `XINFO STREAM key [FULL [COUNT count]]`
 fn stream(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (now, start) = (cx.beginning(), reply.buffer().len());
+    let now = cx.beginning();
+    let start = reply.buffer().len();
     let time = time_of_day(cx);
     let totals = Needed::MessageTotals(time);
     // An error of the key precedes one of the options.

@@ -41,9 +41,11 @@ fn time_of_day(cx: &Context<'_, '_>) -> u64 {
 
 fn write_id(reply: &mut Reply<'_>, id: StreamId) {
     let [millis, sequence] = [id.millis, id.sequence].map(integer::Text::of_u64);
-    let (millis, sequence) = (millis.as_bytes(), sequence.as_bytes());
+    let millis = millis.as_bytes();
+    let sequence = sequence.as_bytes();
     // Each number has up to 20 digits.
-    let (mut text, end) = ([b'-'; 41], millis.len() + 1 + sequence.len());
+    let mut text = [b'-'; 41];
+    let end = millis.len() + 1 + sequence.len();
     text[..millis.len()].copy_from_slice(millis);
     text[millis.len() + 1..end].copy_from_slice(sequence);
     reply.bulk(&text[..end]);

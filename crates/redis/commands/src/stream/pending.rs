@@ -104,7 +104,8 @@ fn parse_range<'a>(args: Args<'a>, now: i64) -> Result<Option<PendingRange<'a>>,
         6..=9 => {}
         _ => return Err(CommandError::Syntax),
     }
-    let (mut min_idle, mut first) = (0, 3);
+    let mut min_idle = 0;
+    let mut first = 3;
     if args.is(3, "IDLE") {
         min_idle = parse_integer(&args[4])?;
         first = 5;

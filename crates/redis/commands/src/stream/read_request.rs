@@ -80,7 +80,8 @@ impl<'a> Request<'a> {
             keys: Vec::new(),
             ids: Vec::new(),
         };
-        let (mut at, first_key) = (1, first_key(&args));
+        let mut at = 1;
+        let first_key = first_key(&args);
         while let Some(option) = args.get(at) {
             let rest = args.from(at + 1);
             if first_key == Some(at + 1) {

@@ -56,7 +56,9 @@ fn parse(args: Args<'_>) -> Result<Release, CommandError> {
         ("FATAL", Deliveries::Exactly(i64::MAX)),
     ];
     let (_, mut deliveries) = modes.into_iter().find(|(it, _)| args.is(3, it)).ok_or(NO_MODE)?;
-    let (mut ids, mut is_forced, mut at) = (None, false, 4);
+    let mut ids = None;
+    let mut is_forced = false;
+    let mut at = 4;
     while at < args.len() {
         match args.get(at + 1) {
             _ if args.is(at, "FORCE") => is_forced = true,

@@ -51,10 +51,13 @@ impl<'a> Options<'a> {
         trimmer: Trimmer,
         blocks: BlockSize,
     ) -> Result<Options<'a>, CommandError> {
-        let (mut threshold, mut limit) = (None, None);
+        let mut threshold = None;
+        let mut limit = None;
         let mut is_exact = true;
-        let (mut policy, mut missing) = (None, Missing::Create);
-        let (mut id, mut producer) = (None, None);
+        let mut policy = None;
+        let mut missing = Missing::Create;
+        let mut id = None;
+        let mut producer = None;
         let mut at = 2;
         while at < args.len() && id.is_none() {
             let following = args.len() - at - 1;

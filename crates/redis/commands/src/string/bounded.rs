@@ -145,7 +145,8 @@ struct Options<'a> {
 impl<'a> Options<'a> {
     /// No option may be repeated.
     fn parse(args: Args<'a>) -> Result<Options<'a>, CommandError> {
-        let (mut options, mut words) = (Options::default(), args.iter());
+        let mut options = Options::default();
+        let mut words = args.iter();
         while let Some(word) = words.next() {
             let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
             let mut value = || words.next().ok_or(CommandError::Syntax);

@@ -78,7 +78,8 @@ fn length(cx: &mut Context<'_, '_>, key: &[u8]) -> Result<usize, CommandError> {
 
 fn parse_lcs(args: Args<'_>) -> Result<LcsOptions, CommandError> {
     let mut options = LcsOptions::default();
-    let (mut length, mut ranges) = (None, None);
+    let mut length = None;
+    let mut ranges = None;
     let mut words = args.from(3).iter();
     while let Some(word) = words.next() {
         match word.to_ascii_lowercase().as_slice() {

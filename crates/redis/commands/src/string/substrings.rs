@@ -92,7 +92,9 @@ fn strlen(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 
 /// `APPEND key value`
 fn append(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (more, longest, refusal) = (&args[2], longest(cx), refusal(cx));
+    let more = &args[2];
+    let longest = longest(cx);
+    let refusal = refusal(cx);
     reply.count(cx.string(&args[1]).change(|string| {
         range::check_growth(string.len(), more.len(), longest).map_err(refusal)?;
         string.write(string.len(), more)?;
@@ -103,7 +105,8 @@ fn append(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 
 /// `GETRANGE key start end`, once `SUBSTR`
 fn getrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (first, last) = (parse_integer(&args[2])?, parse_integer(&args[3])?);
+    let first = parse_integer(&args[2])?;
+    let last = parse_integer(&args[3])?;
     let start = reply.buffer().len();
     let part = |length| range::resolve(first, last, length);
     let found = cx.string(&args[1]).part(part, |part| {
@@ -118,8 +121,10 @@ fn getrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
 
 /// `SETRANGE key offset value`
 fn setrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (offset, bytes, longest, refusal) =
-        (parse_integer(&args[2])?, &args[3], longest(cx), refusal(cx));
+    let offset = parse_integer(&args[2])?;
+    let bytes = &args[3];
+    let longest = longest(cx);
+    let refusal = refusal(cx);
     if offset < 0 {
         return Err(refusal(RangeError::Offset));
     }

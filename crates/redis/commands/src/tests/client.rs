@@ -41,8 +41,8 @@ impl Client<'_> {
             author: None,
             fieldsets: &mut self.fieldsets,
         };
-        let (args, mut call) =
-            (request.args(), CallState::new(QueueId::FIRST, Visibility::Uncommitted));
+        let args = request.args();
+        let mut call = CallState::new(QueueId::FIRST, Visibility::Uncommitted);
         self.access.may_make_room = true;
         run(&mut Context::new(&mut self.access, &mut call, caller, find(args), Mode::Single), args)
     }
@@ -65,7 +65,8 @@ fn find(args: Args<'_>) -> &'static Command {
 
 /// Runs a command as a worker does, and returns its reply.
 pub fn try_run(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result<String, CommandError> {
-    let (mode, mut bytes) = (cx.mode, Vec::new());
+    let mode = cx.mode;
+    let mut bytes = Vec::new();
     Probe(cx).access().begin_command(mode);
     cx.begin(args)?;
     let result = find(args).run.unwrap()(cx, args, &mut Reply::new(&mut bytes, Protocol::Two));
@@ -86,7 +87,8 @@ pub fn with_log<L: Log + 'static>(
     create: impl FnOnce(KvStore) -> L,
     test: impl FnOnce(&mut Client<'_>, &L),
 ) {
-    let ((data, log), lookups) = (data_with_log(create), Lookups::default());
+    let (data, log) = data_with_log(create);
+    let lookups = Lookups::default();
     let access = DataAccess::new(&data, Sender::Client, ReadClock::Expiry, &lookups);
     let login = AclStore::new(CommandList::new(&[])).default_login();
     test(&mut Client { access, login, fieldsets: Fieldsets::default() }, &log);

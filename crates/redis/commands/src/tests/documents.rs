@@ -52,7 +52,8 @@ fn verify(client: &mut Client<'_>, key: &str) -> bool {
         Probe(cx).collection(key.as_bytes()).map(|_| cx.database())
     });
     let (Ok(database), data) = (found, client.access.data) else { return false };
-    let (keyspace, now) = (data.databases().keyspace(database), data.store_for_tests().now());
+    let keyspace = data.databases().keyspace(database);
+    let now = data.store_for_tests().now();
     let root = keyspace.get_entry(key).unwrap().unwrap();
     assert_eq!(
         contradiction(data.databases().elements(), keyspace.number(), &root, now).unwrap(),
@@ -131,8 +132,8 @@ fn the_nesting_of_a_tree_has_the_same_limit() {
         let mut current =
             format!("{}\"{}\",{{}}{}", "[".repeat(126), "x".repeat(5000), "]".repeat(126));
         create(client, &current);
-        let (inner, long) =
-            (format!("${}", "[0]".repeat(125)), format!("[\"{}\"]", "y".repeat(500)));
+        let inner = format!("${}", "[0]".repeat(125));
+        let long = format!("[\"{}\"]", "y".repeat(500));
         for value in ["[[]]", "[]", &long, "1"] {
             for (name, end) in
                 [("JSON.ARRAPPEND", ""), ("JSON.SET", "[1].a"), ("JSON.MERGE", "[-1]")]
@@ -150,10 +151,12 @@ fn containers_grow_and_shrink_by_several_levels() {
     with_client(|client, _| {
         let start = format!(r#"{{"a":[],"o":{{}},"s":"{}"}}"#, "x".repeat(5000));
         create(client, &start);
-        let (mut random, mut items) = (fastrand::Rng::with_seed(1), Vec::new());
+        let mut random = fastrand::Rng::with_seed(1);
+        let mut items = Vec::new();
         for step in 0..6000 {
             if step < 3000 {
-                let (at, item) = (random.usize(..=items.len()), format!("\"{step:050}\""));
+                let at = random.usize(..=items.len());
+                let item = format!("\"{step:050}\"");
                 call(client, "tree", &["JSON.ARRINSERT", ".a", &at.to_string(), &item]);
                 call(client, "tree", &["JSON.SET", &format!(".o[{item}]"), "1"]);
                 items.insert(at, item);
@@ -177,7 +180,9 @@ fn check_costs(document: &str, count: usize, lines: &[&str]) {
     with_feed(|client| {
         call(client, "tree", &["JSON.SET", "$", document]);
         for line in lines {
-            let (mut logged, mut sent, mut read) = (0, 0, 0);
+            let mut logged = 0;
+            let mut sent = 0;
+            let mut read = 0;
             for round in 0..ROUNDS {
                 propose(client);
                 let line = line.replace('#', &(round * 7919 % count).to_string());

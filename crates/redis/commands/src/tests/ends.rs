@@ -19,7 +19,8 @@ struct Queue(VecDeque<String>);
 
 impl Queue {
     fn change_once(&mut self, client: &mut Client<'_>, random: &mut Rng) {
-        let (items, new) = (&mut self.0, random.u64(..).to_string());
+        let items = &mut self.0;
+        let new = random.u64(..).to_string();
         let is_left = random.bool();
         let outermost = if is_left { 0 } else { items.len() - 1 };
         match random.u8(..20) {
@@ -81,7 +82,8 @@ struct Capped(Stream<'static>);
 
 impl Capped {
     fn add(&mut self, client: &mut Client<'_>, length: usize, trim: Trim) {
-        let (id, value) = (StreamId::new(self.0.last_id.millis + 1, 0), "x".repeat(length));
+        let id = StreamId::new(self.0.last_id.millis + 1, 0);
+        let value = "x".repeat(length);
         let (name, threshold) = match trim.threshold {
             Threshold::Length(length) => ("MAXLEN", length.to_string()),
             Threshold::Id(id) => ("MINID", id.to_string()),

@@ -31,7 +31,8 @@ fn fields_may_be_removed_while_a_hash_is_read() {
         client.run(&["HSETEX", "hash", "EX", "1000", "FIELDS", "1", "b", "1"]);
         client.during(&["HKEYS", "hash"], |cx, args| {
             Probe(cx).queue().propose_gathered();
-            let (mut bytes, data) = (Vec::new(), Probe(cx).access().data);
+            let mut bytes = Vec::new();
+            let data = Probe(cx).access().data;
             let header = |reply: &mut Reply<'_>, count| {
                 remove_expiring(data);
                 reply.array(count);

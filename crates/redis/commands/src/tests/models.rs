@@ -92,7 +92,8 @@ fn run(seed: u64, commit: Commit) {
     with_log(
         |store| SteppedLog::new(store, commit),
         |client, log| {
-            let (mut random, mut model) = (Rng::with_seed(seed), Model::new());
+            let mut random = Rng::with_seed(seed);
+            let mut model = Model::new();
             add(client, &mut model, &long_member(), 0);
             propose(client);
             let mut proposed = model.clone();

@@ -57,7 +57,8 @@ fn one_name_changes_the_same_records_as_several() {
         for (words, count) in CHANGES {
             let (command, arguments) = words.split_first().unwrap();
             let [first, second] = [1, 2].map(|number| format!("{}{number}", &command[..1]));
-            let (first, second) = ([*command, first.as_str()], [*command, second.as_str()]);
+            let first = [*command, first.as_str()];
+            let second = [*command, second.as_str()];
             let once = run(client, &[&first[..], arguments].concat());
             let twice = run(client, &[&second[..], arguments, arguments].concat());
             assert_eq!(once, twice, "{words:?}");

@@ -41,7 +41,8 @@ impl Log for SteppedLog {
             self.store.write_unsynced(&proposed.batch)?;
             return Ok(Accepted::Committed);
         }
-        let (number, pending) = (proposed.number, Some(Arc::clone(proposed)));
+        let number = proposed.number;
+        let pending = Some(Arc::clone(proposed));
         self.in_flight.lock().push_back(InFlight { number, pending });
         Ok(Accepted::InFlight)
     }
@@ -53,7 +54,8 @@ impl Log for SteppedLog {
 
 impl SteppedLog {
     pub fn new(store: KvStore, commit: Commit) -> SteppedLog {
-        let (refuses, in_flight) = (AtomicBool::new(false), Mutex::default());
+        let refuses = AtomicBool::new(false);
+        let in_flight = Mutex::default();
         SteppedLog { store, commit, refuses, in_flight }
     }
 
@@ -117,7 +119,8 @@ fn compare_with_seed<M: Modeled>(seed: u64, commit: Commit) {
     with_log(
         |store| SteppedLog::new(store, commit),
         |client, log| {
-            let (mut random, mut model) = (Rng::with_seed(seed), M::create(client));
+            let mut random = Rng::with_seed(seed);
+            let mut model = M::create(client);
             propose(client);
             let mut proposed = model.clone();
             for _ in 0..2000 {

@@ -33,7 +33,8 @@ struct Whole(Stream<'static>);
 
 impl Whole {
     fn add(&mut self, client: &mut Client<'_>, options: &str, name: &str, length: usize) {
-        let (id, value) = (id(self.0.last_id.millis + 1), "x".repeat(length));
+        let id = id(self.0.last_id.millis + 1);
+        let value = "x".repeat(length);
         run(client, &format!("XADD s{options} {id} {name} {value}"));
         self.0.append(id, &[name.as_bytes(), value.as_bytes()]);
     }
@@ -68,10 +69,12 @@ impl Modeled for Whole {
 
     fn change(&mut self, client: &mut Client<'_>, random: &mut Rng) {
         let (trim, options) = self.random_trim(random);
-        let (name, length) = (if random.u8(..4) == 0 { "g" } else { "f" }, random.usize(1..400));
+        let name = if random.u8(..4) == 0 { "g" } else { "f" };
+        let length = random.usize(1..400);
         match random.u8(..10) {
             0 | 1 => {
-                let (one, other) = (self.recent(random), self.recent(random));
+                let one = self.recent(random);
+                let other = self.recent(random);
                 let deleted = u8::from(self.0.delete(one)) + u8::from(self.0.delete(other));
                 assert_eq!(
                     run(client, &format!("XDEL s {one} {other}")),
@@ -88,7 +91,9 @@ impl Modeled for Whole {
             }
             _ => self.add(client, "", name, length),
         }
-        let (one, other, count) = (self.recent(random), self.recent(random), random.usize(1..6));
+        let one = self.recent(random);
+        let other = self.recent(random);
+        let count = random.usize(1..6);
         let (name, expected): (_, Vec<_>) = match one <= other {
             true => ("XRANGE", self.0.range(one, other).take(count).collect()),
             false => ("XREVRANGE", self.0.range_back(other, one).take(count).collect()),
@@ -112,7 +117,8 @@ impl Modeled for Whole {
 #[test]
 fn pieces_add_up_to_the_blocks_of_a_small_stream() {
     with_client(|client, _| {
-        let (mut random, mut model) = (Rng::with_seed(1), Whole::create(client));
+        let mut random = Rng::with_seed(1);
+        let mut model = Whole::create(client);
         for _ in 0..1500 {
             model.change(client, &mut random);
             model.check(client);

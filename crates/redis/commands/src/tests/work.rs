@@ -99,7 +99,8 @@ fn a_difference_reads_each_set_once() {
 fn a_search_reads_the_cells_of_its_area() {
     with_client(|client, _| {
         let points = (0..MANY).flat_map(|number| {
-            let (east, north) = (number % 60, number / 60);
+            let east = number % 60;
+            let north = number / 60;
             [format!("{east}.5"), format!("{north}.5"), number.to_string()]
         });
         run_with(client, &["GEOADD", "points"], points);

@@ -57,7 +57,8 @@ impl Editor {
 
     /// Stages the records of the edit, which has changed the element with this key.
     fn stage(&mut self, state: &mut State, key: &[u8]) {
-        let (records, recent) = (self.edit.records(), self.recent.get_mut());
+        let records = self.edit.records();
+        let recent = self.recent.get_mut();
         records.operations().for_each(|it| state.stage_record(it.key, it.effect));
         if recent.is_in_part_of(key) {
             match records.operations().next().map(|it| (it.key, it.effect)) {
@@ -160,8 +161,10 @@ impl<'b> Blocks<'b> {
     fn merge(&self, key: &[u8], edit: &mut Edit) -> Result<()> {
         edit.clear();
         let Home::Block(Record::Changed(own)) = self.locate(key)? else { return Ok(()) };
-        let (part, block) = (part_prefix(key), (own.key, parse(own.value)?));
-        let (behind, mut end) = ([own.key, &[0]].concat(), part.to_vec());
+        let part = part_prefix(key);
+        let block = (own.key, parse(own.value)?);
+        let behind = [own.key, &[0]].concat();
+        let mut end = part.to_vec();
         end[part.len() - 1] += 1;
         for (keys, from) in
             [((part, own.key), RangeEnd::End), ((&behind[..], &end[..]), RangeEnd::Start)]

@@ -64,7 +64,8 @@ impl<'b> Blocks<'b> {
         for record in &changes {
             growth.push(growth[growth.len() - 1] + self.growth(record)?);
         }
-        let (cut, first) = (self.cut(keys.0)?, self.view.elements_before(keys.0)?);
+        let cut = self.cut(keys.0)?;
+        let first = self.view.elements_before(keys.0)?;
         let across = cut.as_ref().map_or(0, |(_, rest)| rest.len() as u64);
         let mut found = Vec::with_capacity(ranks.len());
         for rank in ranks {
@@ -86,7 +87,8 @@ impl<'b> Blocks<'b> {
         changes: &[ChangedRecord<'b>],
         growth: &[i64],
     ) -> Result<Option<(Record<'b>, usize)>> {
-        let (mut low, mut high) = (0_usize, changes.len());
+        let mut low = 0_usize;
+        let mut high = changes.len();
         while low < high {
             let middle = low.midpoint(high);
             let record = changes[middle];
@@ -110,7 +112,8 @@ impl<'b> Blocks<'b> {
             }
             Record::Changed(single) if !single.is_block => Ok(single.key.to_vec()),
             _ => self.content(&record, |own, bytes| {
-                let (block, mut key) = (parse(bytes)?, part_prefix(own).to_vec());
+                let block = parse(bytes)?;
+                let mut key = part_prefix(own).to_vec();
                 let element = block.all().nth(number).ok_or(Unreadable::Malformed)?;
                 block.write_suffix(&element, &mut key);
                 Ok(key)

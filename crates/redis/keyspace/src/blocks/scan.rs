@@ -24,15 +24,19 @@ impl Scan<'_> {
     }
 
     fn add(&mut self, record: &Record<'_>, key: &[u8], value: &[u8]) -> Result<()> {
-        let (room, stretch) = (self.room(), &mut *self.stretch);
+        let room = self.room();
+        let stretch = &mut *self.stretch;
         if !record.is_block() {
             stretch.push_single(key, value);
             return Ok(());
         }
-        let (block, part, (from, to)) = (parse(value)?, part_prefix(key), self.keys);
+        let block = parse(value)?;
+        let part = part_prefix(key);
+        let (from, to) = self.keys;
         let low = if key < from { block.rank(suffix(from)) } else { 0 };
         let high = if to.starts_with(part) { block.rank(suffix(to)) } else { block.count() };
-        let (count, before) = (high.saturating_sub(low).min(room), stretch.mark());
+        let count = high.saturating_sub(low).min(room);
+        let before = stretch.mark();
         let numbers =
             if self.from == RangeEnd::Start { low..low + count } else { high - count..high };
         stretch.push_block(part, &block, numbers);
@@ -135,9 +139,10 @@ impl<'b> Blocks<'b> {
         keys: Keys<'r>,
         from: RangeEnd,
     ) -> Result<impl Iterator<Item = Result<Option<Record<'b>>>> + 'r> {
-        let (mut stored, mut set) =
-            (self.view.between(keys, from)?.fuse(), self.changed.map(|it| it.set_in(keys)));
-        let (mut next_stored, mut next_set) = (None::<Indexed>, None);
+        let mut stored = self.view.between(keys, from)?.fuse();
+        let mut set = self.changed.map(|it| it.set_in(keys));
+        let mut next_stored = None::<Indexed>;
+        let mut next_set = None;
         let mut step = move || {
             if next_set.is_none()
                 && let Some(set) = &mut set

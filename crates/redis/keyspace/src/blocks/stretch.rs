@@ -62,8 +62,8 @@ impl<'s> Copied<'s> {
     /// The element with its key, which may be in `buffer`.
     #[inline]
     pub fn with_key(self, buffer: &'s mut Vec<u8>) -> ElementRef<'s> {
-        let (start, middle) =
-            (self.part(self.span.start), self.part((self.span.middle, self.span.value)));
+        let start = self.part(self.span.start);
+        let middle = self.part((self.span.middle, self.span.value));
         let length = start.len() + middle.len() + usize::from(self.span.zeros);
         buffer.clear();
         buffer.reserve(length + 1);
@@ -113,7 +113,8 @@ impl Stretch {
             return Some(element.to_element());
         }
         // It has filled the stretch, so no bytes follow it.
-        let (key, span) = (element.key(), &mut self.spans[number]);
+        let key = element.key();
+        let span = &mut self.spans[number];
         span.end = span.value;
         let before = self.bytes.drain(..span.value as usize).collect();
         Some(Element { key, value: std::mem::replace(&mut self.bytes, before) })
@@ -156,7 +157,8 @@ impl Stretch {
 
     /// Adds the value of an element whose whole key was appended from `middle` on.
     fn end_element(&mut self, middle: u32, value: &[u8], arrival: Arrival) {
-        let (value, end) = (self.append(value), self.bytes.len() as u32);
+        let value = self.append(value);
+        let end = self.bytes.len() as u32;
         self.spans.push(Span { start: (0, 0), middle, value, end, zeros: 0, arrival });
     }
 
@@ -175,7 +177,8 @@ impl Stretch {
         let first = self.append(part);
         self.append(prefix);
         let mut end = self.append(block.bytes(numbers.clone()));
-        let (start, zeros) = ((first, end), zeros as u8);
+        let start = (first, end);
+        let zeros = zeros as u8;
         self.spans.extend(block.slice(numbers).map(|element| {
             let middle = end + width as u32;
             let value = middle + element.middle.len() as u32;

@@ -39,7 +39,8 @@ struct Subject {
 
 impl Subject {
     fn new() -> Subject {
-        let (store, log) = (KvStore::in_memory().unwrap(), Arc::<Unapplied>::default());
+        let store = KvStore::in_memory().unwrap();
+        let log = Arc::<Unapplied>::default();
         let elements =
             store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered()).unwrap();
         let queue = WriteQueue::new(QueueId::FIRST, Arc::<Unapplied>::clone(&log), Arc::default());
@@ -60,7 +61,8 @@ impl Subject {
             (Some(value), None) => Change::Add(value, Arrival::NONE),
             (Some(value), Some(_)) => Change::Replace(value),
         };
-        let (committed, mut state) = (Committed::of(&self.elements), self.queue.lock());
+        let committed = Committed::of(&self.elements);
+        let mut state = self.queue.lock();
         if self.model.len().is_multiple_of(3) {
             committed
                 .read_for(Some(&self.editor), state.changed_records(self.id), |it| {
@@ -90,8 +92,8 @@ fn check(
     [from, to]: &[Vec<u8>; 2],
     random: &mut Rng,
 ) -> Result<()> {
-    let (keys, expected): (_, Vec<_>) =
-        ((&from[..], &to[..]), model.range::<Vec<u8>, _>(from..to).collect());
+    let keys = (&from[..], &to[..]);
+    let expected: Vec<_> = model.range::<Vec<u8>, _>(from..to).collect();
     let mut found = None;
     blocks.get(from, &mut |value| found = Some(value.to_vec()))?;
     assert_eq!(found.as_ref(), model.get(from));
@@ -99,7 +101,8 @@ fn check(
     let rank = random.usize(..=expected.len());
     assert_eq!(blocks.keys_at(keys, &[rank as u64])?.first(), expected.get(rank).map(|it| it.0));
     for end in [RangeEnd::Start, RangeEnd::End] {
-        let (mut stretch, wanted) = (Stretch::default(), random.usize(1..40));
+        let mut stretch = Stretch::default();
+        let wanted = random.usize(1..40);
         assert_eq!(blocks.scan(keys, end, wanted, &mut stretch)?, wanted <= expected.len());
         assert_eq!(stretch.len(), wanted.min(expected.len()));
         for at in 0..stretch.len() {
@@ -122,12 +125,16 @@ fn check(
 }
 
 fn run(seed: u64) {
-    let (mut subject, mut random, mut applied) = (Subject::new(), Rng::with_seed(seed), None);
+    let mut subject = Subject::new();
+    let mut random = Rng::with_seed(seed);
+    let mut applied = None;
     // With the long start, the index cannot distinguish the keys.
-    let (id, start, numbers) =
-        (subject.id, vec![7; [0, 6, 20][seed as usize % 3]], 20 << (seed % 4));
+    let id = subject.id;
+    let start = vec![7; [0, 6, 20][seed as usize % 3]];
+    let numbers = 20 << (seed % 4);
     let key = |random: &mut Rng| {
-        let (part, number) = ([Part::Names, Part::Items][random.usize(..2)], random.u16(..numbers));
+        let part = [Part::Names, Part::Items][random.usize(..2)];
+        let number = random.u16(..numbers);
         id.key(part, &[&start[..], &number.to_be_bytes(), &[0; 6]].concat())
     };
     for step in 0..4000 {
@@ -141,7 +148,8 @@ fn run(seed: u64) {
             1 | 2 => applied = subject.apply().or(applied),
             3 => _ = applied.take().map(|number| subject.queue.completed(number)),
             4 => {
-                let (model, start) = (subject.model.clone(), subject.queue.lock().begin_request());
+                let model = subject.model.clone();
+                let start = subject.queue.lock().begin_request();
                 (0..5).for_each(|_| change(&mut subject, &mut random));
                 subject.queue.lock().undo_request(start);
                 subject.model = model;
@@ -149,8 +157,8 @@ fn run(seed: u64) {
             }
             number if number % 3 > 0 => change(&mut subject, &mut random),
             _ => {
-                let (mut keys, mut state) =
-                    ([key(&mut random), key(&mut random)], subject.queue.lock());
+                let mut keys = [key(&mut random), key(&mut random)];
+                let mut state = subject.queue.lock();
                 keys.sort();
                 let check = |blocks: &Blocks<'_>| check(blocks, &subject.model, &keys, &mut random);
                 Committed::of(&subject.elements).read(state.changed_records(id), check).unwrap();

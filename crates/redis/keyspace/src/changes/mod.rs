@@ -69,7 +69,8 @@ impl ChangeStream {
         random: &str,
     ) -> aryavarth::Result<ChangeStream> {
         let keyspace = ChangeStream::open_keyspace(store, keep)?;
-        let (store, databases) = (store.clone(), Arc::clone(databases));
+        let store = store.clone();
+        let databases = Arc::clone(databases);
         Ok(ChangeStream {
             store,
             databases,

@@ -79,7 +79,8 @@ impl ChangeStream {
             Start::After(position) => position,
             Start::Oldest => Position::ZERO,
         };
-        let (mut position, mut bytes) = (start, 0);
+        let mut position = start;
+        let mut bytes = 0;
         for entry in self.keyspace.range(record::keys_after(query.shard, start)) {
             let entry = entry?;
             let record = Record::decode(&entry.key, &entry.value).ok_or(ReadError::Malformed)?;
@@ -113,7 +114,9 @@ fn add_changes(
     query: &Query,
     changes: &mut Vec<Change>,
 ) -> Position {
-    let (mut database, mut passed, mut is_of_load) = (Database::FIRST, after, false);
+    let mut database = Database::FIRST;
+    let mut passed = after;
+    let mut is_of_load = false;
     let mut position = Position { number: record.first.saturating_sub(1), ..record.last };
     let batch = Position { number: record.batch_end, ..record.last };
     Commands::each(record.commands, |command, _| {

@@ -108,7 +108,8 @@ impl Head {
         }
         let (last, rest) = value.split_first_chunk()?;
         let (offset, rest) = rest.split_first_chunk()?;
-        let (last, offset) = (Position::decode(*last), u64::from_be_bytes(*offset));
+        let last = Position::decode(*last);
+        let offset = u64::from_be_bytes(*offset);
         let cursor = rest.get(1..).and_then(Cursor::decode);
         Some(Head { last, offset, is_in_doubt: rest.first() != Some(&0), cursor })
     }
@@ -128,7 +129,8 @@ impl<'s> Span<'s> {
         let flags = u8::from(self.is_transaction)
             + 2 * u8::from(self.has_changes)
             + 4 * u8::from(self.has_field_deadlines);
-        let (previous, last) = (self.previous.encode(), self.last.encode());
+        let previous = self.previous.encode();
+        let last = self.last.encode();
         [&self.id[..], &self.offsets.start.to_be_bytes(), &previous, &last, &[flags], self.own]
             .concat()
     }
@@ -164,8 +166,10 @@ impl<'r> Record<'r> {
         let (end, rest) = rest.split_first_chunk()?;
         let (offset, commands) = rest.split_first_chunk()?;
         let [first, batch_end, offset] = [*first, *end, *offset].map(u64::from_be_bytes);
-        let (previous, last) = (*previous, *key.last_chunk()?);
-        let (previous, last) = (Position::decode(previous), Position::decode(last));
+        let previous = *previous;
+        let last = *key.last_chunk()?;
+        let previous = Position::decode(previous);
+        let last = Position::decode(last);
         Some(Record { previous, first, last, batch_end, offset, commands })
     }
 

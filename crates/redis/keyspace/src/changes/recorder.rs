@@ -109,7 +109,8 @@ impl ChangeStream {
 
     /// The changes of a batch. `None` if one has no description, or they do not fit into the batch.
     fn changes<'n>(&self, batch: &WriteBatch, notes: &'n [Note]) -> Option<Changes<'n>> {
-        let (mut changes, mut of_functions) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut of_functions = Vec::new();
         for (keyspace, commands) in translate::changes(&self.store, batch, notes)? {
             match keyspace {
                 Some(keyspace) => changes.push((self.databases.of_keyspace(keyspace)?, commands)),
@@ -153,7 +154,9 @@ impl ChangeStream {
         let time = self.store.clock().time_of_day(now).0;
         let mut last = Position { time, number: 0 }.max(head.last);
         let batch_end = last.number + changes.iter().map(|(_, it)| it.count as u64).sum::<u64>();
-        let (mut commands, mut selected, mut first) = (Vec::new(), None, last.number + 1);
+        let mut commands = Vec::new();
+        let mut selected = None;
+        let mut first = last.number + 1;
         for (database, change) in changes {
             if selected.replace(*database) != Some(*database) {
                 let select = cmd("SELECT").number(database.0.into());
@@ -165,9 +168,11 @@ impl ChangeStream {
             if commands.len() < RECORD_LENGTH && last.number < batch_end {
                 continue;
             }
-            let (previous, offset) = (head.last, head.offset);
+            let previous = head.last;
+            let offset = head.offset;
             let record = Record { previous, first, last, batch_end, offset, commands: &commands };
-            let (value, tag) = (&record.encode(), ValueTag::PLAIN);
+            let value = &record.encode();
+            let tag = ValueTag::PLAIN;
             batch.push(&record::key(shard, last), Effect::Set { value, tag, expires_at });
             head = Head { last, offset: record.end_offset(), ..head };
             (selected, first) = (None, last.number + 1);

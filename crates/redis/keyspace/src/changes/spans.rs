@@ -105,7 +105,9 @@ impl ChangeStream {
             own,
         };
         span.offsets.end += span.parts(added).map(|part| part.len() as u64).sum::<u64>();
-        let (value, tag, offset) = (&span.encode(), ValueTag::PLAIN, span.offsets.end);
+        let value = &span.encode();
+        let tag = ValueTag::PLAIN;
+        let offset = span.offsets.end;
         added.push(
             &span_key(SHARD, offset),
             Effect::Set { value, tag, expires_at: Some(kept_until) },
@@ -140,7 +142,9 @@ impl ChangeStream {
         if offsets.start > offsets.end {
             return Err(other_history());
         }
-        let (mut reached, mut is_known, mut has_field_deadlines) = (None, false, false);
+        let mut reached = None;
+        let mut is_known = false;
+        let mut has_field_deadlines = false;
         for entry in self.keyspace.range(spans_ending_in(offsets.start, offsets.end)) {
             let entry = entry.map_err(io::Error::other)?;
             let span = Span::decode(&entry.key, &entry.value).ok_or_else(missing)?;
@@ -166,7 +170,8 @@ impl ChangeStream {
 
     /// Writes the bytes of a span that follow the offset `from`.
     fn replay_span(&self, span: &Span<'_>, from: u64, to: &mut impl Write) -> io::Result<()> {
-        let (mut offset, mut position) = (span.offsets.start, span.previous);
+        let mut offset = span.offsets.start;
+        let mut position = span.previous;
         let mut write = |part: &[u8]| {
             let skipped = from.saturating_sub(offset).min(part.len() as u64);
             offset += part.len() as u64;
@@ -202,7 +207,8 @@ impl<'s> Span<'s> {
     }
 
     fn parts<'p>(&'p self, batch: &'p WriteBatch) -> impl Iterator<Item = &'p [u8]> {
-        let (head, end) = (changes_head(SHARD), record::key(SHARD, record::END));
+        let head = changes_head(SHARD);
+        let end = record::key(SHARD, record::END);
         let records = written(batch).filter(move |(key, _)| head[..] < **key && **key < end[..]);
         let commands =
             records.filter_map(|(key, value)| Some(Record::decode(key, value)?.commands));

@@ -34,7 +34,9 @@ pub fn changes<'n>(
     batch: &WriteBatch,
     notes: &'n [Note],
 ) -> Option<Vec<Change<'n>>> {
-    let (mut changes, mut next, mut uncovered_collections) = (Vec::new(), 0, 0);
+    let mut changes = Vec::new();
+    let mut next = 0;
+    let mut uncovered_collections = 0;
     let add_records = |changes: &mut Vec<Change<'n>>, numbers: std::ops::Range<usize>| {
         numbers.into_iter().try_for_each(|at| add_record(changes, store, batch.operation(at)))
     };

@@ -79,7 +79,8 @@ mod tests {
     #[test]
     fn a_renamed_collection_gets_elements_in_the_slot_of_its_key() {
         let store = KvStore::in_memory().unwrap();
-        let (number, name) = (ELEMENTS.number, ELEMENTS.name);
+        let number = ELEMENTS.number;
+        let name = ELEMENTS.name;
         let elements = store.numbered_keyspace(number, name, Keyspace::ordered()).unwrap();
         let tag = ValueType::Set.root_tag();
         let mut batch = WriteBatch::new();

@@ -102,8 +102,10 @@ fn move_database(store: &KvStore, name: &str) -> Result<String> {
 }
 
 fn move_keys(store: &KvStore, name: &str) -> Result<()> {
-    let (from, to) = (open(store, &format!("{MOVING}{name}"))?, open(store, name)?);
-    let (mut batch, mut of_key) = (WriteBatch::new(), WriteBatch::new());
+    let from = open(store, &format!("{MOVING}{name}"))?;
+    let to = open(store, name)?;
+    let mut batch = WriteBatch::new();
+    let mut of_key = WriteBatch::new();
     each_key(&from, |key| {
         from.reader().read(key, |entry| {
             of_key.clear();
@@ -171,7 +173,8 @@ mod tests {
         let databases = Databases::open(&store, COUNT).unwrap();
         store.set(FUNCTIONS, "catalog").unwrap();
         for (_, origin) in ORIGINS {
-            let (keyspace, id) = (databases.keyspace(Database(origin)), collection(origin));
+            let keyspace = databases.keyspace(Database(origin));
+            let id = collection(origin);
             keyspace.set(format!("of {origin}"), "value").unwrap();
             let mut batch = WriteBatch::new();
             let root =
@@ -191,7 +194,8 @@ mod tests {
     fn assert_whole(store: &KvStore) {
         let databases = Databases::open(store, COUNT).unwrap();
         for (database, origin) in ORIGINS {
-            let (keyspace, id) = (databases.keyspace(Database(database)), collection(origin));
+            let keyspace = databases.keyspace(Database(database));
+            let id = collection(origin);
             assert!(keyspace.contains(format!("of {origin}")).unwrap(), "database {database}");
             assert_eq!(keyspace.get("large").unwrap(), Some(id.root().to_vec()));
             let stored = databases.elements().get(id.key(Part::Owner, &[])).unwrap();

@@ -150,7 +150,8 @@ impl Walk {
         barren_rounds: u32,
     ) -> aryavarth::Result<Step> {
         let visited = if ranking.is_volatile() { Visited::Expiring } else { Visited::All };
-        let (began, led) = (clock::monotonic(), Scope::led(data));
+        let began = clock::monotonic();
+        let led = Scope::led(data);
         let walked = self.round.position.walk(&data.store, visited, RECORDS, |record| {
             self.visit(data, ranking, &led, &record);
             ControlFlow::Continue(())
@@ -164,7 +165,8 @@ impl Walk {
             }
             WalkStep::End => {
                 let round = std::mem::take(&mut self.round);
-                let (met, time) = (round.met, round.time);
+                let met = round.met;
+                let time = round.time;
                 let (bound, victims) = round.end(barren_rounds);
                 (self.bound, self.round_time) = (bound, time);
                 self.victims.extend(victims);
@@ -199,7 +201,8 @@ impl Walk {
 
 /// `None` if the policy does not cover the key, or the key is gone.
 fn rank(data: &Data, ranking: &Ranking, record: &CurrentRecord) -> Option<Rank> {
-    let (mut written, mut deadline) = (record.version, record.expires_at);
+    let mut written = record.version;
+    let mut deadline = record.expires_at;
     // The record of a hash also expires if only all its fields do.
     if is_root(record.tag) || (ranking.is_volatile() && record.tag == ValueType::Hash.tag()) {
         let keyspace = data.databases.keyspace(data.databases.of_keyspace(record.keyspace)?);
@@ -226,7 +229,8 @@ mod tests {
     fn round(keys: u64) -> Round {
         let mut round = Round::default();
         for rank in (0..keys).rev().map(|number| [number, 0, 0]) {
-            let (keyspace, version) = (KeyspaceNumber::DEFAULT, Sequence(1));
+            let keyspace = KeyspaceNumber::DEFAULT;
+            let version = Sequence(1);
             round.note(rank, || Victim { rank, keyspace, key: Box::new([]), version, usage: 0 });
         }
         round

@@ -257,7 +257,8 @@ impl DataLimit {
     /// what to evict, and the policy.
     pub(super) fn compare(&self, data: &Data) -> (Amount, EvictionPolicy) {
         let mut limit = self.limit.lock();
-        let (now, is_counting) = (clock::monotonic(), data.store.is_counting());
+        let now = clock::monotonic();
+        let is_counting = data.store.is_counting();
         let is_suspended = data.host.suspends_eviction();
         let is_in_force = limit.bytes > 0 && !is_suspended;
         let evicts = is_in_force && limit.is_cache();
@@ -267,7 +268,8 @@ impl DataLimit {
             records: if is_suspended { 0 } else { data.indexed_records() },
             logged: volume.map_or(0, |_| data.store.live_bytes()),
         };
-        let (counted, records) = (limit.bytes, self.index_room());
+        let counted = limit.bytes;
+        let records = self.index_room();
         let allowed = Amount { counted, records, logged: volume.unwrap_or(0) };
         let mut excess = size.above(allowed);
         let is_index_full = excess.records > 0;

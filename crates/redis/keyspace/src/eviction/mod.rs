@@ -126,7 +126,8 @@ impl Drop for Eviction {
 /// # Errors
 /// If the operating system refuses a thread.
 pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
-    let (signal, data) = (Arc::clone(&data.eviction.signal), Arc::downgrade(data));
+    let signal = Arc::clone(&data.eviction.signal);
+    let data = Arc::downgrade(data);
     std::thread::Builder::new().name("aryavarth-evict".to_owned()).spawn(move || {
         let mut evictor = Evictor::default();
         loop {
@@ -227,7 +228,8 @@ impl Evictor {
         self.collections = data.limit.size.rootless(DELETED_AT_ONCE);
         self.collections.retain(|id| led.has(&id.key(Part::Owner, &[])));
         let has_deleted = !self.collections.is_empty();
-        let (batches, now) = (self.remove_elements(data), clock::monotonic());
+        let batches = self.remove_elements(data);
+        let now = clock::monotonic();
         let is_locked = has_deleted && batches.is_empty();
         self.locked_since = is_locked.then(|| self.locked_since.unwrap_or(now));
         self.locked_since.is_none_or(|since| now >= since + LOCK_TIMEOUT).then_some(batches)
@@ -235,7 +237,8 @@ impl Evictor {
 
     /// Removes some elements of evicted large collections.
     fn remove_elements(&mut self, data: &Data) -> Vec<BatchId> {
-        let (mut batches, mut unfinished) = (Vec::new(), Vec::new());
+        let mut batches = Vec::new();
+        let mut unfinished = Vec::new();
         self.collections.sort_by_cached_key(|id| sweep::queue_of(data, *id));
         while !self.collections.is_empty()
             && batches.len() < BATCHES
@@ -268,13 +271,15 @@ impl Evictor {
             return Amount::default();
         }
         // The leaders of the other shards see the same excess, and evict their part of it.
-        let (led, held) = (Scope::led(data).shard_count(), Scope::held(data).shard_count());
+        let led = Scope::led(data).shard_count();
+        let held = Scope::held(data).shard_count();
         excess.share(led.max(1), held.max(1))
     }
 
     /// Removes keys until the data is within the limit, or as many as it can at once.
     fn remove(&mut self, data: &Data) -> Vec<BatchId> {
-        let (mut proposed, mut proposed_size) = (Vec::new(), Amount::default());
+        let mut proposed = Vec::new();
+        let mut proposed_size = Amount::default();
         while proposed.len() < BATCHES && !data.shutdown.is_requested() {
             // Asked each time: clients write and delete during a search.
             let excess = self.excess(data).above(proposed_size);

@@ -44,7 +44,8 @@ pub fn remove_some(
     ranking: &Ranking,
     wanted: Amount,
 ) -> Result<Removed, Busy> {
-    let (mut by_queue, mut left) = (BTreeMap::<QueueId, Vec<(Victim, Amount)>>::new(), wanted);
+    let mut by_queue = BTreeMap::<QueueId, Vec<(Victim, Amount)>>::new();
+    let mut left = wanted;
     for _ in 0..AT_ONCE {
         let next = (!left.is_zero()).then(|| walk.next_victim()).flatten();
         let Some(victim) = next else { break };
@@ -52,7 +53,8 @@ pub fn remove_some(
         left = left.above(size);
         by_queue.entry(data.write_queues.queue_of(&victim.key)).or_default().push((victim, size));
     }
-    let (mut removed, mut is_busy) = (Removed::default(), false);
+    let mut removed = Removed::default();
+    let mut is_busy = false;
     for (queue_id, victims) in by_queue {
         let is_suspended = data.host.suspends_eviction();
         let mut state = data.write_queues.of(queue_id).lock();

@@ -97,7 +97,8 @@ struct History {
 
 impl Default for History {
     fn default() -> History {
-        let (moments, writes) = (Timeline::new(usize::from(NOW) - 1), Timeline::new(KNOWN_WRITES));
+        let moments = Timeline::new(usize::from(NOW) - 1);
+        let writes = Timeline::new(KNOWN_WRITES);
         History { moments, writes, next_pass: Duration::ZERO, fadings: 0 }
     }
 }
@@ -144,7 +145,8 @@ impl Uses {
 
     /// Lets the marks age. Called several times a second.
     pub fn age(&self, store: &KvStore) {
-        let (mut history, now) = (self.history.lock(), clock::monotonic());
+        let mut history = self.history.lock();
+        let now = clock::monotonic();
         if now < history.next_pass {
             return;
         }
@@ -282,7 +284,8 @@ mod tests {
             marks.iter_mut().for_each(|mark| *mark = new[usize::from(*mark)]);
         }
         for (second, mark) in (1..).zip(&marks) {
-            let (idle, known) = (SECONDS - second, history.end_of(*mark).unwrap().at);
+            let idle = SECONDS - second;
+            let known = history.end_of(*mark).unwrap().at;
             let shown = SECONDS - known.as_secs();
             assert!(shown <= idle && idle <= shown * 4 + 4, "{idle} seconds are shown as {shown}");
         }

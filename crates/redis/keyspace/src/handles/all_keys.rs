@@ -50,8 +50,10 @@ struct Asker {
 
 impl Asker {
     fn of(cx: &mut Context<'_, '_>) -> Asker {
-        let (client, hidden_until) = (Arc::clone(cx.caller.flags), cx.access.hidden_until());
-        let (is_in_stoppable_unit, keyspace) = (cx.work().may_stop(), cx.keyspace().clone());
+        let client = Arc::clone(cx.caller.flags);
+        let hidden_until = cx.access.hidden_until();
+        let is_in_stoppable_unit = cx.work().may_stop();
+        let keyspace = cx.keyspace().clone();
         Asker { mode: cx.mode, is_in_stoppable_unit, keyspace, client, hidden_until }
     }
 
@@ -94,7 +96,8 @@ fn each_entry(
     asker: &Asker,
     mut show: impl FnMut(EntryRef<'_>) -> ControlFlow<()>,
 ) -> CommandResult {
-    let (mut position, mut corruption) = (Some(ScanPosition::START), None);
+    let mut position = Some(ScanPosition::START);
+    let mut corruption = None;
     let mut step = FIRST_STEP;
     while let Some(at) = position {
         asker.check(data)?;

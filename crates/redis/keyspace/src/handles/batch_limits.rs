@@ -37,7 +37,8 @@ impl BatchLimits<'_, '_, '_> {
         super::opening::open(self.cx, key, Opening::Write)?;
         self.cx.work().expect_bytes(length)?;
         let hot = self.cx.access.data.config.hot();
-        let (longest_key, longest_value) = (hot.max_key_length(), hot.max_value_length());
+        let longest_key = hot.max_key_length();
+        let longest_value = hot.max_value_length();
         let is_long = length > longest_value && !self.has_as_long(key, length)?;
         if key.len() > longest_key || is_long {
             return Err(refused_length(key.len(), longest_key, length, longest_value));
@@ -46,7 +47,8 @@ impl BatchLimits<'_, '_, '_> {
         if self.has_room(record, record, 0) {
             return Ok(());
         }
-        let (first, keyspace) = (self.cx.call.first_own, self.cx.access.keyspace.number());
+        let first = self.cx.call.first_own;
+        let keyspace = self.cx.access.keyspace.number();
         let freed = self.cx.queue().freed_by(first, keyspace, key, length);
         if self.has_room(record, record, freed) { Ok(()) } else { Err(TOO_MUCH) }
     }
@@ -66,7 +68,8 @@ impl BatchLimits<'_, '_, '_> {
         &mut self,
         pairs: impl Iterator<Item = (&'k [u8], usize)>,
     ) -> CommandResult {
-        let (mut total, mut last) = (0, 0);
+        let mut total = 0;
+        let mut last = 0;
         for (key, length) in pairs {
             self.check(key, length)?;
             last = record(key, length);

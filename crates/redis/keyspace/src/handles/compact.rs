@@ -37,9 +37,11 @@ impl Collections<'_, '_, '_> {
         root: Root,
         take: impl FnOnce(&[(&[u8], &[u8])]) -> R,
     ) -> Result<R, CommandError> {
-        let (stretch, now) = (Elements::of::<C>(self.cx, root.id).stretch()?, self.cx.now());
-        let (mut first, mut arrived, mut key) =
-            (Vec::new(), Vec::with_capacity(stretch.len()), Vec::new());
+        let stretch = Elements::of::<C>(self.cx, root.id).stretch()?;
+        let now = self.cx.now();
+        let mut first = Vec::new();
+        let mut arrived = Vec::with_capacity(stretch.len());
+        let mut key = Vec::new();
         for (number, copied) in (0_u32..).zip(stretch.iter()) {
             if copied.arrival() != Arrival::NONE {
                 // Numbers sort faster than tuples.
@@ -95,7 +97,8 @@ impl Collections<'_, '_, '_> {
         if root.value_type != ValueType::List || list.len()? > MAX_LISTPACK as u64 / 2 {
             return Ok(false);
         }
-        let (mut walk, mut bytes) = (list.walk_all(), 0);
+        let mut walk = list.walk_all();
+        let mut bytes = 0;
         while bytes <= MAX_SAVING * MAX_LISTPACK
             && let Some(item) = walk.next(&mut list)?
         {
@@ -115,8 +118,8 @@ impl Collections<'_, '_, '_> {
             set.fold(root.compact, |it, ((part, suffix), value)| it?.with(part, suffix, value));
         let growth = difference.growth(&[C::MAIN, C::LAST]);
         if let Some(Compact { encoding, .. }) = compact.filter(|_| growth > 0) {
-            let (mut elements, most) =
-                (Elements::of::<C>(self.cx, root.id), Compact::capacity(C::TYPE, encoding) as i64);
+            let mut elements = Elements::of::<C>(self.cx, root.id);
+            let most = Compact::capacity(C::TYPE, encoding) as i64;
             // Expired fields wait for the sweep, and must not make a compact hash arbitrarily long.
             if elements.len()? as i64 + growth > most || elements.stored_len()? as i64 > 4 * most {
                 compact = None;

@@ -60,7 +60,8 @@ impl Value {
     /// The value as the entry of a key.
     pub fn entry<'a>(&'a self, keyspace: KeyspaceNumber, key: &'a [u8]) -> EntryRef<'a> {
         let Value { bytes, tag, expires_at } = self;
-        let (tag, expires_at) = (*tag, *expires_at);
+        let tag = *tag;
+        let expires_at = *expires_at;
         EntryRef { keyspace, key, value: bytes, tag, version: Sequence(0), expires_at }
     }
 
@@ -429,7 +430,8 @@ impl<'c, 's> Context<'c, 's> {
     /// Whether an earlier request of the turn has locked the queue, and the queue has no uncommitted
     /// effect on `key`. Then the committed value cannot change before the queue is released.
     fn was_locked_and_unchanged(&mut self, key: &[u8]) -> bool {
-        let (queue_id, keyspace) = (self.call.queue_id, self.access.keyspace.number());
+        let queue_id = self.call.queue_id;
+        let keyspace = self.access.keyspace.number();
         let locked = self.access.locked_queue().filter(|state| state.queue_id() == queue_id);
         locked.is_some_and(|state| state.find(keyspace, key).is_none())
     }

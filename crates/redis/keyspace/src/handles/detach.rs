@@ -48,7 +48,8 @@ impl Collections<'_, '_, '_> {
 
     fn detach_string(&mut self, key: &[u8], bytes: &[u8]) -> Result<Option<Value>, CommandError> {
         // Three more records: the root, the owner, and the removal of an old name.
-        let (records, keys) = (bytes.len().div_ceil(EXTENT) + 3, 3 * MAX_KEY_LENGTH);
+        let records = bytes.len().div_ceil(EXTENT) + 3;
+        let keys = 3 * MAX_KEY_LENGTH;
         let fits = self.cx.limits().has_room_for_elements(records, bytes.len() + keys)?;
         // Zeros are stored too, so that the value counts the same for `maxmemory`.
         let extents = (0..).step_by(EXTENT).zip(bytes.chunks(EXTENT));

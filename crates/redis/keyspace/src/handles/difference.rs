@@ -65,7 +65,8 @@ impl<'e> Difference<'e> {
     ) -> Difference<'e> {
         let removal =
             |(place, value)| Change { place, old: Some(value), new: None, number: Arrival::NONE };
-        let (mut old, mut changes) = (old.peekable(), Vec::new());
+        let mut old = old.peekable();
+        let mut changes = Vec::new();
         for (place, value, number) in new {
             while let Some(removed) = old.next_if(|(other, _)| *other < place) {
                 changes.push(removal(removed));
@@ -176,7 +177,8 @@ mod tests {
         use Part::{Names, Scores};
         let old = [(Scores, "2b", ""), (Names, "b", "2"), (Names, "a", "1"), (Names, "d", "4")];
         let new = [(Names, "c", "3"), (Names, "a", "1"), (Names, "b", "7"), (Scores, "7b", "")];
-        let (old, new) = (list(&old), list(&new));
+        let old = list(&old);
+        let new = list(&new);
         let difference = Difference::between(old.iter(), new.iter());
         let shown =
             difference.changes.iter().map(|Change { place: (part, suffix), old, new, .. }| {

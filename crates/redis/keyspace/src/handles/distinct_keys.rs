@@ -16,7 +16,8 @@ pub struct DistinctKeys<'k> {
 
 impl<'k> DistinctKeys<'k> {
     pub fn of(all: impl Iterator<Item = &'k [u8]>) -> DistinctKeys<'k> {
-        let (mut keys, mut places) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut places = Vec::new();
         let mut known = HashMap::new();
         for key in all {
             let place = *known.entry(key).or_insert(keys.len());

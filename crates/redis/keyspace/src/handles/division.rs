@@ -131,7 +131,9 @@ impl Collections<'_, '_, '_> {
         id: CollectionId,
         scatter: &mut dyn FnMut(&mut Put<'_>) -> Division,
     ) -> Result<Division, CommandError> {
-        let (mut packer, mut outcome, mut bytes) = (Packer::new(id), Ok(()), 0);
+        let mut packer = Packer::new(id);
+        let mut outcome = Ok(());
+        let mut bytes = 0;
         let division = scatter(&mut |part, suffix, value| {
             if outcome.is_ok() {
                 bytes += suffix.len() + value.len() + ELEMENT_OVERHEAD as usize;
@@ -153,7 +155,9 @@ impl Collections<'_, '_, '_> {
         other: u64,
         scatter: &mut dyn FnMut(&mut Put<'_>) -> Division,
     ) -> Option<Division> {
-        let (mut packer, mut records, mut bytes) = (Packer::new(id), WriteBatch::new(), 0);
+        let mut packer = Packer::new(id);
+        let mut records = WriteBatch::new();
+        let mut bytes = 0;
         let mut emit = |key: &[u8], effect: Effect<'_>| _ = records.push(key, effect);
         let division = scatter(&mut |part, suffix, value| {
             bytes += (suffix.len() + value.len()) as u64 + ELEMENT_OVERHEAD;
@@ -214,10 +218,8 @@ impl Collections<'_, '_, '_> {
         let Some(root) = value.as_ref().filter(|value| is_root(value.tag)) else {
             return Ok(value);
         };
-        let (source, copy) = (
-            CollectionId::of_root(&root.bytes).ok_or(MALFORMED)?,
-            CollectionId::new(Slot::of(to), random()),
-        );
+        let source = CollectionId::of_root(&root.bytes).ok_or(MALFORMED)?;
+        let copy = CollectionId::new(Slot::of(to), random());
         self.cx.limits().check(to, root.bytes.len())?;
         if !self.may_write_ahead() {
             let (elements, bytes) = Elements::in_all_parts(self.cx, source).size()?;

@@ -72,7 +72,8 @@ impl<'k> Document<'k> {
         cx.work().expect_bytes(bytes.len())?;
         let content = if let Some((id, totals)) = Totals::of_record(tag, &bytes) {
             let room = if changes::are_wanted(cx) { key.len() + totals.length } else { 0 };
-            let (nodes, description) = (OpenNodes::of(id), Description::new(key, room));
+            let nodes = OpenNodes::of(id);
+            let description = Description::new(key, room);
             Content::Tree(OpenTree { nodes, totals, stored_length: totals.length, description })
         } else {
             let length = json::text_of(tag, &bytes).ok_or(MALFORMED)?.len();
@@ -193,7 +194,8 @@ struct Writer<'h, 'c, 's> {
 
 impl Writer<'_, '_, '_> {
     fn text(&mut self, text: &[u8], written: Written) -> CommandResult {
-        let (key, length) = (self.key, Json::record_length(text.len()));
+        let key = self.key;
+        let length = Json::record_length(text.len());
         self.cx.limits().check(key, length)?;
         let change = self.whole_change(text);
         let mut root = None;

@@ -71,7 +71,8 @@ impl Draws {
     ) -> CommandResult {
         // If the command runs on another thread, elements may be missing. Then it starts again.
         let Some(last) = length.checked_sub(1) else { return Ok(()) };
-        let (start, mut random) = (reply.buffer().len(), generator());
+        let start = reply.buffer().len();
+        let mut random = generator();
         for number in 0..self.count {
             let position = match &self.positions {
                 Some(positions) => positions[number].min(last),

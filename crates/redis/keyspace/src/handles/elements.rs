@@ -128,8 +128,10 @@ impl<'s> Elements<'_, '_, 's> {
         &mut self,
         read: impl FnMut(&Blocks<'_>) -> blocks::Result<T>,
     ) -> Result<T, CommandError> {
-        let (id, stored) = (self.id, self.stored());
-        let (mut changed, mut editor) = (None, None);
+        let id = self.id;
+        let stored = self.stored();
+        let mut changed = None;
+        let mut editor = None;
         if self.cx.sees_uncommitted() {
             let (state, own) = self.cx.access.queue_and_editor(self.cx.call.queue_id);
             (changed, editor) =
@@ -237,7 +239,8 @@ impl<'s> Elements<'_, '_, 's> {
     /// Computes the summary, and caches it.
     #[cold]
     fn summarize(&mut self) -> Result<Summary, CommandError> {
-        let (id, (from, to)) = (self.id, self.bounds(self.parts.main));
+        let id = self.id;
+        let (from, to) = self.bounds(self.parts.main);
         let count = self.count((&from, &to))?;
         let has_expiring = self.finds_expiring()?;
         let mut summary = Summary { count, has_expiring, ..Summary::default() };
@@ -254,7 +257,8 @@ impl<'s> Elements<'_, '_, 's> {
         &mut self,
         update: impl FnOnce(&mut Summary),
     ) -> Result<(), CommandError> {
-        let (id, mut summary) = (self.id, self.summary()?);
+        let id = self.id;
+        let mut summary = self.summary()?;
         update(&mut summary);
         if let Some(state) = self.queue() {
             state.cache_summary(id, summary);

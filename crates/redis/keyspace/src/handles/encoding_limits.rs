@@ -48,7 +48,8 @@ pub(super) fn are_default(config: &Config) -> bool {
 
 /// Whether Redis would keep the order of elements beyond the defaults. Blocks cannot, but one record does.
 pub(super) fn keep_order_longer(config: &Config, value_type: ValueType) -> bool {
-    let (limits, default) = (Limits::of(config), &*DEFAULTS);
+    let limits = Limits::of(config);
+    let default = &*DEFAULTS;
     let is_raised =
         |own: &Listpack, default: &Listpack| !default.holds(own.0, Some(own.1.length()));
     match value_type {

@@ -56,7 +56,8 @@ impl HashAt<'_, '_, '_> {
         reply: &mut Reply<'_>,
         mut show: impl FnMut(Fields<'_>, &mut Reply<'_>),
     ) -> CommandResult {
-        let (now, start) = (self.cx.now(), reply.buffer().len());
+        let now = self.cx.now();
+        let start = reply.buffer().len();
         let found =
             self.cx.selections().packed_selection::<Hash, _>(self.key, needed, |packed| {
                 reply.buffer().truncate(start);
@@ -76,7 +77,8 @@ impl HashAt<'_, '_, '_> {
         header: impl Fn(&mut Reply<'_>, usize),
         show: impl Fn(&mut Reply<'_>, &[u8], &[u8]),
     ) -> CommandResult {
-        let (now, start) = (self.cx.now(), reply.buffer().len());
+        let now = self.cx.now();
+        let start = reply.buffer().len();
         let found = self.cx.collections().find_collection(self.key, ValueType::Hash, |entry| {
             let fields = Fields::of(entry.value, now);
             reply.buffer().truncate(start);
@@ -95,7 +97,8 @@ impl HashAt<'_, '_, '_> {
             Found::Large(root) => {
                 let mut hash = Elements::of::<Hash>(self.cx, root.id);
                 // The header needs the number of fields that expire, so these are read before it.
-                let (mut last, mut expiring) = (reply.fragment(), 0);
+                let mut last = reply.fragment();
+                let mut expiring = 0;
                 hash.each_expiring(|name, value| {
                     show(&mut last.reply(), name, value);
                     expiring += 1;
@@ -185,7 +188,8 @@ impl HashAt<'_, '_, '_> {
         deadline: UnixMillis,
         is_met: impl FnOnce(&mut NamedFields) -> bool,
     ) -> Result<bool, CommandError> {
-        let (key, names) = (self.key, fields.iter().step_by(2));
+        let key = self.key;
+        let names = fields.iter().step_by(2);
         if deadline > self.cx.now() {
             let is_set = self.change(names, |hash| {
                 if !is_met(hash) {
@@ -202,7 +206,8 @@ impl HashAt<'_, '_, '_> {
         let count =
             |hash: &mut NamedFields| Ok((is_met(hash).then(|| hash.remove(names.clone())), None));
         let Some(count) = self.change(names.clone(), count)? else { return Ok(false) };
-        let (set, removed) = ((KeyEvents::HASH, "hset"), (KeyEvents::HASH, "hdel"));
+        let set = (KeyEvents::HASH, "hset");
+        let removed = (KeyEvents::HASH, "hdel");
         if count > 0 {
             return self.cx.write_together(|cx| {
                 cx.note_event(key, set);
@@ -240,7 +245,8 @@ impl<'n> FormerFields<'n> {
         expired: Vec<Vec<u8>>,
     ) -> FormerFields<'n> {
         let mut former = FormerFields { named: Vec::new(), expired, had_deadline: false };
-        let (is_single, mut seen) = (names.len() == 1, HashSet::new());
+        let is_single = names.len() == 1;
+        let mut seen = HashSet::new();
         for name in names.filter(|name| is_single || seen.insert(*name)) {
             let deadline = fields.get(name).map(|(_, deadline)| deadline);
             former.named.push((name, deadline.is_some()));
@@ -250,7 +256,8 @@ impl<'n> FormerFields<'n> {
     }
 
     fn describe(self, fields: &mut NamedFields, it: &mut Description<'_>) {
-        let (mut present, mut absent) = (Vec::new(), self.expired);
+        let mut present = Vec::new();
+        let mut absent = self.expired;
         absent.retain(|name| fields.get(name).is_none());
         for (name, existed) in self.named {
             match fields.get(name) {

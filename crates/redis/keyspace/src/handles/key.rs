@@ -60,7 +60,8 @@ impl KeyAt<'_, '_, '_> {
     /// Replies with the value in the form of `DUMP`, or with null.
     pub fn show_dump(&mut self, reply: &mut Reply<'_>) -> CommandResult {
         self.cx.work().expect_value(self.key)?;
-        let (start, data) = (reply.buffer().len(), self.cx.data());
+        let start = reply.buffer().len();
+        let data = self.cx.data();
         let dumped =
             self.cx.collections().read_whole(self.key, |EntryRef { tag, value, .. }| {
                 reply.buffer().truncate(start);
@@ -106,7 +107,8 @@ impl KeyAt<'_, '_, '_> {
     /// # Errors
     /// Also if the key does not exist.
     pub fn rename(&mut self, to: &[u8]) -> CommandResult {
-        let (cx, from) = (&mut *self.cx, self.key);
+        let cx = &mut *self.cx;
+        let from = self.key;
         // The elements of a large collection have the slot of its key. A key with another slot may get
         // another shard by a split, so it gets copies of the elements.
         let has_other_slot = cx.data().cluster.is_some() && Slot::of(from) != Slot::of(to);
@@ -133,7 +135,8 @@ impl KeyAt<'_, '_, '_> {
 
     /// Moves the key to another database, unless it exists there. Returns whether it did.
     pub fn move_to(&mut self, database: Database) -> Result<bool, CommandError> {
-        let (cx, key) = (&mut *self.cx, self.key);
+        let cx = &mut *self.cx;
+        let key = self.key;
         let Some(value) = cx.stored_value(key)? else { return Ok(false) };
         if cx.in_database(database, |cx| cx.exists(key))? {
             return Ok(false);
@@ -161,7 +164,8 @@ impl KeyAt<'_, '_, '_> {
         to: &[u8],
         if_taken: IfTaken,
     ) -> Result<bool, CommandError> {
-        let (cx, from) = (&mut *self.cx, self.key);
+        let cx = &mut *self.cx;
+        let from = self.key;
         let Some(value) = cx.stored_value(from)? else { return Ok(false) };
         if if_taken == IfTaken::Keep && cx.in_database(database, |cx| cx.exists(to))? {
             return Ok(false);
@@ -216,7 +220,8 @@ impl KeyAt<'_, '_, '_> {
 
     /// The time since the last use. Only known with an LRU policy, and zero otherwise.
     pub fn idle_time(&mut self) -> Result<Option<Duration>, CommandError> {
-        let (uses, keyspace) = (&self.cx.data().eviction.uses, self.cx.keyspace());
+        let uses = &self.cx.data().eviction.uses;
+        let keyspace = self.cx.keyspace();
         let version = self.cx.read_start(self.key, |entry, _| entry.version)?;
         Ok(version.map(|version| match uses.kept() {
             Kept::Times => uses.idle_time(keyspace.mark(self.key), version),
@@ -230,7 +235,8 @@ fn dump(data: &Data, tag: ValueTag, value: &[u8]) -> Result<Vec<u8>, CommandErro
     if tag == ValueTag::PLAIN {
         return Ok(rdb::encode_string(value));
     }
-    let (mut object, clock) = (types::unpack(tag, value).ok_or(MALFORMED)?, data.store.clock());
+    let mut object = types::unpack(tag, value).ok_or(MALFORMED)?;
+    let clock = data.store.clock();
     object.convert_field_deadlines(|at| clock.time_of_day(UnixMillis(at)).0);
     object.remove_expired_messages(clock.time_of_day(data.store.now()).0);
     Ok(match data.config.current().rdb_format {

@@ -155,7 +155,9 @@ impl ListAt<'_, '_, '_> {
     /// # Errors
     /// Also if there is no such item.
     pub fn replace_item(&mut self, index: i64, item: &[u8]) -> CommandResult {
-        let (cx, key, event) = (&mut *self.cx, self.key, (KeyEvents::LIST, "lset"));
+        let cx = &mut *self.cx;
+        let key = self.key;
+        let event = (KeyEvents::LIST, "lset");
         Change::partial(cx, key, |it| it.set_item(index, item)).write(cx, |cx| {
             match cx.collections().find_decoded::<List>(key)? {
                 Found::Missing => Err(CommandError::NoSuchKey),
@@ -177,7 +179,9 @@ impl ListAt<'_, '_, '_> {
 
     /// Removes up to `most` items that equal `item`, beginning at an end. Returns how many there were.
     pub fn remove(&mut self, item: &[u8], end: End, most: usize) -> Result<usize, CommandError> {
-        let (cx, key, event) = (&mut *self.cx, self.key, (KeyEvents::LIST, "lrem"));
+        let cx = &mut *self.cx;
+        let key = self.key;
+        let event = (KeyEvents::LIST, "lrem");
         Change::partial(cx, key, |it| it.remove_items(item, end, most)).write(cx, |cx| {
             match cx.collections().find_decoded::<List>(key)? {
                 Found::Missing => Ok(0),
@@ -215,7 +219,9 @@ impl ListAt<'_, '_, '_> {
 
     /// Removes all items outside of a range. Negative numbers count from the end.
     pub fn trim(&mut self, start: i64, stop: i64) -> CommandResult {
-        let (cx, key, event) = (&mut *self.cx, self.key, (KeyEvents::LIST, "ltrim"));
+        let cx = &mut *self.cx;
+        let key = self.key;
+        let event = (KeyEvents::LIST, "ltrim");
         Change::partial(cx, key, |it| it.trim(start, stop)).write(cx, |cx| {
             match cx.collections().find_decoded::<List>(key)? {
                 Found::Missing => Ok(()),
@@ -248,7 +254,9 @@ impl ListAt<'_, '_, '_> {
         pivot: &[u8],
         item: &[u8],
     ) -> Result<Insertion, CommandError> {
-        let (cx, key, event) = (&mut *self.cx, self.key, (KeyEvents::LIST, "linsert"));
+        let cx = &mut *self.cx;
+        let key = self.key;
+        let event = (KeyEvents::LIST, "linsert");
         let Stored { mut value, expires_at } = match cx.collections().find_decoded::<List>(key)? {
             Found::Missing => return Ok(Insertion::NoList),
             Found::Small(list) => list,

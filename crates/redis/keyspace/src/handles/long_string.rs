@@ -134,9 +134,11 @@ impl LongString {
         if bytes.is_empty() {
             return Ok(None);
         }
-        let (from, to) = (suffix(bytes.start), suffix(bytes.end));
+        let from = suffix(bytes.start);
+        let to = suffix(bytes.end);
         let mut walk = elements(cx, self.id).walk(Part::Chunks, &from, Some(&to), End::Left);
-        let (mut end, mut total) = (0, 0);
+        let mut end = 0;
+        let mut total = 0;
         while let Some(chunk) = walk.next(&mut elements(cx, self.id))? {
             let first = chunks::first(chunk, end).ok_or(MALFORMED)?;
             (end, total) = (first + chunk.value.len(), total + chunk.value.len());
@@ -156,8 +158,10 @@ impl LongString {
         bytes: &Range<usize>,
         mut take: impl FnMut(&[u8], usize),
     ) -> CommandResult {
-        let (start, end) = (unit_of(bytes.start), bytes.end.min(self.length));
-        let (mut at, mut step) = (start, EXTENT);
+        let start = unit_of(bytes.start);
+        let end = bytes.end.min(self.length);
+        let mut at = start;
+        let mut step = EXTENT;
         while at < end
             && end - at <= FEW * step
             && let Some(length) = self.read_chunk(cx, at, |chunk| take(chunk, at))?
@@ -184,7 +188,8 @@ impl LongString {
     ) -> CommandResult {
         let before = into.len();
         self.each(cx, bytes, |chunk, first| {
-            let (from, to) = (first.max(bytes.start), bytes.end.min(first + chunk.len()));
+            let from = first.max(bytes.start);
+            let to = bytes.end.min(first + chunk.len());
             if from < to {
                 into.resize(before + from - bytes.start, 0);
                 into.extend_from_slice(&chunk[from - first..to - first]);
@@ -214,7 +219,8 @@ impl LongString {
         changed: impl Iterator<Item = Changed<'a>>,
         length: usize,
     ) -> CommandResult {
-        let (mut elements, mut last) = (elements(cx, self.id), self.last);
+        let mut elements = elements(cx, self.id);
+        let mut last = self.last;
         for Changed { position, bytes, is_stored } in changed {
             match is_stored {
                 true => elements.replace(Part::Chunks, &suffix(position), bytes)?,

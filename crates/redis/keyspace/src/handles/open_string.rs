@@ -172,7 +172,8 @@ impl OpenString {
     pub fn save(self, cx: &mut Context<'_, '_>, key: &[u8], event: &'static str) -> CommandResult {
         let change = match &self.content {
             Content::Shifted { new: value, .. } => {
-                let (tag, expires_at) = (ValueTag::PLAIN, self.expires_at);
+                let tag = ValueTag::PLAIN;
+                let expires_at = self.expires_at;
                 Change::whole(cx, key, Effect::Set { value, tag, expires_at })
             }
             _ => Change::partial(cx, key, |it| match &self.written {
@@ -225,7 +226,8 @@ impl OpenString {
         if count == 0 {
             return Ok(true);
         }
-        let (length, longest) = (self.length(), cx.data().config.hot().max_value_length());
+        let length = self.length();
+        let longest = cx.data().config.hot().max_value_length();
         // A string that was written before the store joined a cluster may exceed the limit. It can
         // still change, but not grow.
         let keeps_length = cx.data().cluster.is_some() && Some(length) <= self.stored_length;

@@ -56,7 +56,8 @@ impl<'h, 'c, 's> Probe<'h, 'c, 's> {
 
     /// The items of a large list, read in one pass.
     pub fn items(mut self, key: &[u8], places: Range<usize>, first: End) -> Result<Vec<Vec<u8>>> {
-        let (id, mut items) = (self.collection(key)?, Vec::new());
+        let id = self.collection(key)?;
+        let mut items = Vec::new();
         Elements::of::<List>(self.0, id).each_at(Part::Items, places, first, |item| {
             items.push(item.value().to_vec());
             Ok(())
@@ -68,7 +69,8 @@ impl<'h, 'c, 's> Probe<'h, 'c, 's> {
     pub fn neighbors(mut self, key: &[u8], first: End) -> Result<Vec<Vec<u8>>> {
         let id = self.collection(key)?;
         let mut list = Elements::of::<List>(self.0, id);
-        let (mut items, mut next) = (Vec::new(), list.outermost(Part::Items, first)?);
+        let mut items = Vec::new();
+        let mut next = list.outermost(Part::Items, first)?;
         while let Some(item) = next {
             next = list.neighbor(Part::Items, item.suffix(), first)?;
             items.push(item.value);

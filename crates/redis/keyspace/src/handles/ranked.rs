@@ -94,7 +94,8 @@ impl<'e, 'c, 's> LargeSortedSet<'e, 'c, 's> {
 
     /// The element of the member at `place`, which must exist, in [`Part::Scores`].
     pub fn member_at(&mut self, place: usize) -> Result<Element, CommandError> {
-        let (places, end) = (place..place + 1, self.nearer_end(&(place..place + 1))?);
+        let places = place..place + 1;
+        let end = self.nearer_end(&(place..place + 1))?;
         let found =
             self.elements.walk_places(Part::Scores, &places, end)?.first(&mut self.elements)?;
         let found = found.ok_or(MALFORMED)?;

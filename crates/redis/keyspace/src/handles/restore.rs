@@ -74,7 +74,8 @@ fn decode(
         Some(&STRING) => cx.data().config.hot().max_value_length(),
         _ => MAX_VALUE_LENGTH,
     };
-    let (mut most, mut needed) = (MAX_UNPACKED_ON_WORKER, 0);
+    let mut most = MAX_UNPACKED_ON_WORKER;
+    let mut needed = 0;
     loop {
         let decoded = rdb::decode_charged(payload, longest, &mut |bytes| {
             needed += bytes;
@@ -90,8 +91,8 @@ fn decode(
         if let Err(error @ (DumpError::Memory | DumpError::Unsupported)) = &decoded {
             return Err(CommandError::because(error).into_limit());
         }
-        let (mut object, clock) =
-            (decoded.map_err(CommandError::because)?, cx.data().store.clock());
+        let mut object = decoded.map_err(CommandError::because)?;
+        let clock = cx.data().store.clock();
         object.convert_field_deadlines(|at| clock.at_time_of_day(UnixMillis(at)).0);
         return Ok(types::pack(object).ok());
     }

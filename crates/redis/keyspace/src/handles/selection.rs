@@ -292,7 +292,8 @@ impl Selections<'_, '_, '_> {
         let Some(before) = large else {
             return self.cx.collections().store(key, value, *expires_at, event);
         };
-        let (root, old) = (before.root, &before.elements);
+        let root = before.root;
+        let old = &before.elements;
         let id = root.id;
         let rewrite = |cx: &mut Context<'_, '_>| {
             let mut whole: C = cx.collections().gather(root)?;

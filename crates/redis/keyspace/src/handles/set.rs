@@ -143,7 +143,8 @@ impl SetAt<'_, '_, '_> {
 
     /// Moves a member to the set at `target`. Returns whether this set had it.
     pub fn move_to(&mut self, target: &[u8], member: &[u8]) -> Result<bool, CommandError> {
-        let (cx, source) = (&mut *self.cx, self.key);
+        let cx = &mut *self.cx;
+        let source = self.key;
         let mut from = cx.selections().select::<Set>(source, Needed::Named(&[member]))?;
         if from.is_missing() {
             return Ok(false);

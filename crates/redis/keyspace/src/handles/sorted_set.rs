@@ -289,7 +289,8 @@ impl SortedSetAt<'_, '_, '_> {
     /// Removes up to `count` members from an end. Returns them, the outermost first. `None` if the set
     /// does not exist.
     pub fn pop(&mut self, end: End, count: usize) -> Result<Option<Vec<Scored>>, CommandError> {
-        let (mut length, mut members) = (0, Vec::new());
+        let mut length = 0;
+        let mut members = Vec::new();
         let places = |set: &mut dyn Ranked| {
             length = set.count()?;
             Ok(end.places(count, length))
@@ -310,7 +311,9 @@ impl SortedSetAt<'_, '_, '_> {
         event: &'static str,
         mut show: impl FnMut(&[u8], f64),
     ) -> Result<usize, CommandError> {
-        let (cx, key, event) = (&mut *self.cx, self.key, (KeyEvents::SORTED_SET, event));
+        let cx = &mut *self.cx;
+        let key = self.key;
+        let event = (KeyEvents::SORTED_SET, event);
         let (found, places) = cx.selections().find_places(key, places)?;
         if places.is_empty() {
             return Ok(0);

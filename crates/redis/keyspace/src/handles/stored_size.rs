@@ -50,7 +50,8 @@ fn elements_size(cx: &mut Context<'_, '_>, key: &[u8], samples: u64) -> Result<u
     let mut elements = Elements::in_parts(cx, id, parts);
     let length = elements.stored_len()?;
     let samples = if samples == 0 { length } else { samples.min(length) };
-    let (mut walk, mut bytes) = (elements.walk_all(), 0);
+    let mut walk = elements.walk_all();
+    let mut bytes = 0;
     for _ in 0..samples {
         let Some(element) = walk.next(&mut elements)? else { break };
         bytes += footprint::element(element.key, Measured::of(element.value));

@@ -100,7 +100,8 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
     /// Adds an entry, and trims the stream. Returns the id, or `None` for [`Missing::Leave`]
     /// without a stream. Fails if the id is too low.
     pub fn add(&mut self, entry: &NewEntry<'_>) -> Result<Option<StreamId>, CommandError> {
-        let (cx, key) = (&mut *self.cx, self.key);
+        let cx = &mut *self.cx;
+        let key = self.key;
         let found = match cx.collections().find_decoded::<Stream<'static>>(key)? {
             Found::Large(root) => {
                 let state = read_state(cx, root.id)?;
@@ -126,7 +127,8 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
         id: StreamId,
         entry: &NewEntry<'_>,
     ) -> Result<StreamId, CommandError> {
-        let (cx, key) = (&mut *self.cx, self.key);
+        let cx = &mut *self.cx;
+        let key = self.key;
         found.value.append_within(block_size(cx), id, entry.fields);
         let trimmed = found.trim(cx, entry.trim, entry.policy)?;
         if !(planted::stream_entry_is_lost() && found.is_large()) {

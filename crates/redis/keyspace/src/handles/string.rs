@@ -215,7 +215,8 @@ impl StringAt<'_, '_, '_> {
                 Found::Small(count) => return Ok(count),
                 Found::Large(root) => LongString::open(self.cx, root.id)?,
             };
-        let (counted, mut count) = (span.counted_bits(string.length), 0);
+        let counted = span.counted_bits(string.length);
+        let mut count = 0;
         string.search(self.cx, &bits::bytes_with(&counted), |part, at| {
             count += bits::count_in(part, at, &counted);
             None::<()>

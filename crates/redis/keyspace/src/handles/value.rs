@@ -128,7 +128,8 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
 
     fn store(self, state: &T, event: &'static str, change: Change) -> CommandResult {
         let ValueAt { cx, key, expires_at, mut body, id, stored_length, .. } = self;
-        let (body_length, state) = (state.body_length(), &state.encode());
+        let body_length = state.body_length();
+        let state = &state.encode();
         if !(stored_length..=MAX_BODY).contains(&body_length) {
             return Err(BAD_LENGTH);
         }

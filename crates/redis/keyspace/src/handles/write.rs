@@ -53,7 +53,8 @@ impl Context<'_, '_> {
         let Some(value) = found.transpose()? else { return Ok(false) };
         let change = changes::Change::partial(self, key, |it| it.set_deadline(deadline));
         let event = if deadline.is_some() { EXPIRE } else { PERSIST };
-        let (earlier, value) = (value.expires_at, Value { expires_at: deadline, ..value });
+        let earlier = value.expires_at;
+        let value = Value { expires_at: deadline, ..value };
         change.write(self, |cx| {
             if deadline.is_some_and(|at| at <= cx.now()) {
                 return cx.put(key, &value, &[event]);
@@ -213,7 +214,8 @@ impl Context<'_, '_> {
             changes::note_record(self, key, effect);
         }
         let change = if effect == Effect::Remove { Change::Any } else { change_of(self.spec) };
-        let (first, keyspace) = (self.call.first_own, self.access.keyspace.number());
+        let first = self.call.first_own;
+        let keyspace = self.access.keyspace.number();
         let state = self.queue();
         let staged = state.stage_together(first, keyspace, key, effect, change);
         if staged == Staged::Added && is_described {
@@ -248,7 +250,8 @@ impl Context<'_, '_> {
             self.work().stay_on_thread();
             changes::note_elements(self, key);
         }
-        let (keyspace, change) = (self.access.keyspace.number(), change_of(self.spec));
+        let keyspace = self.access.keyspace.number();
+        let change = change_of(self.spec);
         let state = self.queue();
         state.touched(keyspace, key, change);
         if state.notes_changes() {
@@ -291,7 +294,8 @@ impl Context<'_, '_> {
     /// What clients are notified of once a write is committed.
     #[cold]
     fn notes_of(&self, key: &[u8], events: &[Event]) -> Vec<Note> {
-        let (mut notes, observed) = (Vec::new(), self.data().write_queues.observed());
+        let mut notes = Vec::new();
+        let observed = self.data().write_queues.observed();
         for (class, event) in events {
             observed.note_event(&mut notes, *class, event, self.access.database, key);
         }
@@ -306,7 +310,8 @@ impl Context<'_, '_> {
     pub(super) fn note_event(&mut self, key: &[u8], (class, event): Event) {
         if self.is_noted() {
             let mut notes = Vec::new();
-            let (observed, database) = (self.data().write_queues.observed(), self.access.database);
+            let observed = self.data().write_queues.observed();
+            let database = self.access.database;
             observed.note_event(&mut notes, class, event, database, key);
             self.queue().annotate(notes);
         }

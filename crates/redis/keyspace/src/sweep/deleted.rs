@@ -61,8 +61,9 @@ impl Removal {
 pub(crate) fn remove_some(data: &Data, candidates: &mut Vec<CollectionId>) -> Removal {
     let mut removal = Removal::default();
     let Some(&last) = candidates.last() else { return removal };
-    let (queue_id, mut room, mut found) =
-        (queue_of(data, last), batch_limit(data, last), Vec::new());
+    let queue_id = queue_of(data, last);
+    let mut room = batch_limit(data, last);
+    let mut found = Vec::new();
     while room > 0
         && found.len() < COLLECTIONS_AT_ONCE
         && let Some(id) = candidates.pop_if(|id| *id == last || queue_of(data, *id) == queue_id)

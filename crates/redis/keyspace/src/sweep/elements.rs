@@ -49,8 +49,9 @@ pub(super) fn remove(
     if state.has_much_gathered() {
         state.propose_gathered();
     }
-    let (committed, mut edit, mut outcome) =
-        (Committed::of(data.databases.elements()), Editor::default(), Ok(false));
+    let committed = Committed::of(data.databases.elements());
+    let mut edit = Editor::default();
+    let mut outcome = Ok(false);
     let batch = Bookkeeping::stage(data, state, |state| {
         let savepoint = state.savepoint();
         let staged = keys

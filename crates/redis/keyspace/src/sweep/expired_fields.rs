@@ -49,7 +49,8 @@ pub(super) fn remove_some(data: &Data, id: CollectionId) -> Result<Option<Remova
     }
     let notes = notes(data, id)?;
     let Some(mut state) = lock(data, id) else { return Ok(None) };
-    let (mut removed, term) = (Vec::new(), state.term());
+    let mut removed = Vec::new();
+    let term = state.term();
     for key in &expired {
         removed.extend(elements_of_field(data, state.changed_records(id), id, key)?);
     }
@@ -78,7 +79,9 @@ fn describe(
     id: CollectionId,
     removed: &[Vec<u8>],
 ) -> Result<(), CommandError> {
-    let (databases, now, owner) = (&data.databases, data.store.now(), id.key(Part::Owner, &[]));
+    let databases = &data.databases;
+    let now = data.store.now();
+    let owner = id.key(Part::Owner, &[]);
     let owner = records::newest(state, (databases.elements(), &owner), now, |_, it| it.to_vec())?;
     let Some((keyspace, key)) = owner.as_deref().and_then(read_owner) else { return Ok(()) };
     let Some(database) = databases.of_keyspace(keyspace) else { return Ok(()) };
@@ -101,7 +104,8 @@ fn notes(data: &Data, id: CollectionId) -> Result<Vec<Note>, CommandError> {
     if !data.events().wants(KeyEvents::HASH) && !observed.wants_all() {
         return Ok(notes);
     }
-    let (databases, owner) = (&data.databases, id.key(Part::Owner, &[]));
+    let databases = &data.databases;
+    let owner = id.key(Part::Owner, &[]);
     let owner = databases.elements().reader().read(&owner, |entry| entry.value.to_vec())?;
     let Some((keyspace, key)) = owner.as_deref().and_then(read_owner) else { return Ok(notes) };
     let Some(database) = databases.of_keyspace(keyspace) else { return Ok(notes) };

@@ -62,7 +62,9 @@ const REMOVAL_BYTES: usize = 1 << 10;
 pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
     let data = Arc::downgrade(data);
     std::thread::Builder::new().name("aryavarth-elements".to_owned()).spawn(move || {
-        let (mut due, mut version, mut kept) = (Duration::ZERO, None, 0);
+        let mut due = Duration::ZERO;
+        let mut version = None;
+        let mut kept = 0;
         let mut due_on_full_disk = Duration::ZERO;
         while let Some(data) =
             Weak::upgrade(&data).filter(|data| !data.shutdown.is_requested_within(PAUSE))
@@ -79,7 +81,9 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
                 continue;
             }
             version = Some(data.last_version());
-            let (began, mut waited, mut batches) = (clock::monotonic(), Duration::ZERO, 0);
+            let began = clock::monotonic();
+            let mut waited = Duration::ZERO;
+            let mut batches = 0;
             let mut sweep = Sweep::begin(&data);
             while let Some(batch) = sweep.remove_next(&data) {
                 let proposed = clock::monotonic();
@@ -344,7 +348,8 @@ mod tests {
 
     /// Adds a hash with so many records besides its owner. Its key is its number.
     fn add_hash(data: &Data, number: u64, records: usize) -> CollectionId {
-        let (key, elements) = (number.to_be_bytes(), data.databases.elements());
+        let key = number.to_be_bytes();
+        let elements = data.databases.elements();
         let id = CollectionId::new(aryavarth_topology::Slot::of(&key), number);
         let tag = aryavarth::SetOptions::new().tag(ValueType::Hash.root_tag());
         data.store.set_with(key, id.root(), tag).unwrap();
@@ -377,7 +382,9 @@ mod tests {
         let (data, _) = data_with_log(RefusingLog::new);
         let ids: Vec<_> = (0..10).map(|number| add_hash(&data, number, 3)).collect();
         data.databases.elements().set(ids[4].key(Part::Deadlines, b"field"), "").unwrap();
-        let (mut sweep, mut searches, mut found) = (Sweep::begin(&data), 0, Vec::new());
+        let mut sweep = Sweep::begin(&data);
+        let mut searches = 0;
+        let mut found = Vec::new();
         while let Some(from) = sweep.from.take() {
             sweep.visit(&data, from).unwrap();
             found.extend(sweep.unfinished.take());

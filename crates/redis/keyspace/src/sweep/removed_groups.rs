@@ -25,7 +25,9 @@ pub(super) fn remove_some(
     data: &Data,
     id: CollectionId,
 ) -> Result<Option<Bookkeeping>, CommandError> {
-    let ((from, to), limit, mut keys) = (REMOVED_LIST_KEYS, batch_limit(data, id), Vec::new());
+    let (from, to) = REMOVED_LIST_KEYS;
+    let limit = batch_limit(data, id);
+    let mut keys = Vec::new();
     for removed in elements::keys_in(data, &keys_between(id, from, to), limit)?.0 {
         let Some(ElementKey::Removed(list)) = ElementKey::parse(suffix(&removed)) else { break };
         let (from, to) = list.keys();
@@ -68,7 +70,8 @@ mod tests {
 
     #[test]
     fn a_batch_removes_many_short_lists_or_a_part_of_a_long_one() {
-        let (data, id) = (data_with_log(RefusingLog::new).0, CollectionId::new(Slot::of(b"s"), 1));
+        let data = data_with_log(RefusingLog::new).0;
+        let id = CollectionId::new(Slot::of(b"s"), 1);
         let elements = data.databases.elements();
         let add = |key: ElementKey<'_>| {
             elements.set(id.key(Part::Stream, &key.suffix()), "").unwrap();

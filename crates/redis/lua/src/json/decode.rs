@@ -194,7 +194,8 @@ impl Parser<'_> {
     fn nested(&mut self, read: fn(&mut Self, TableSlot<'_>)) {
         self.depth += 1;
         if self.depth > self.max_depth {
-            let (depth, position) = (self.depth, self.position);
+            let depth = self.depth;
+            let position = self.position;
             self.stack.fail(format_args!(
                 "Found too many nested data structures ({depth}) at character {position}"
             ));
@@ -246,7 +247,8 @@ impl Parser<'_> {
     }
 
     fn unexpected(&self, expected: &str, (token, place): Placed) -> ! {
-        let (found, place) = (token.name(), place + 1);
+        let found = token.name();
+        let place = place + 1;
         self.stack.fail(format_args!("Expected {expected} but found {found} at character {place}"))
     }
 }

@@ -55,7 +55,8 @@ impl Writer<'_> {
 
     /// The length of a table if it is an array, which may have gaps.
     fn array_length(&self, table: TableSlot<'_>) -> Option<usize> {
-        let (mut count, mut largest) = (0.0_f64, Some(0.0_f64));
+        let mut count = 0.0_f64;
+        let mut largest = Some(0.0_f64);
         table.for_each(|key, _| {
             self.stack.count(self.out.len(), 0);
             count += 1.0;

@@ -47,8 +47,10 @@ fn instructions_that_take_long_are_stopped() {
         );
         let began = Instant::now();
         let before = aryavarth_os::process::thread_cpu_time();
-        let (script, mut out) = (Script::new(body.as_bytes()).unwrap(), Vec::new());
-        let (none, mut reply) = (OwnedRequest::default(), Reply::new(&mut out, Protocol::Two));
+        let script = Script::new(body.as_bytes()).unwrap();
+        let mut out = Vec::new();
+        let none = OwnedRequest::default();
+        let mut reply = Reply::new(&mut out, Protocol::Two);
         let host =
             &mut Echo { until: Some(began + Duration::from_millis(50)), ..Echo::new(1 << 20) };
         let outcome = interpreter().eval(&script, none.args().split_at(0), host, &mut reply);
@@ -72,9 +74,12 @@ fn a_host_can_refuse_long_strings() {
         let body = format!(
             "local s, t = ('x'):rep(100000), {{}} for i = 1, 20 do t[i] = s end return {work}"
         );
-        let (script, mut out) = (Script::new(body.as_bytes()).unwrap(), Vec::new());
-        let (none, mut reply) = (OwnedRequest::default(), Reply::new(&mut out, Protocol::Two));
-        let (host, mut lua) = (&mut Echo::new(1000), interpreter());
+        let script = Script::new(body.as_bytes()).unwrap();
+        let mut out = Vec::new();
+        let none = OwnedRequest::default();
+        let mut reply = Reply::new(&mut out, Protocol::Two);
+        let host = &mut Echo::new(1000);
+        let mut lua = interpreter();
         host.longest_block = 1 << 20;
         let outcome = lua.eval(&script, none.args().split_at(0), host, &mut reply);
         assert_eq!(outcome, Err(RunError::Stopped), "{work}");

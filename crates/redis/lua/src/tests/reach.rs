@@ -46,7 +46,8 @@ fn inspect(lua: &Lua, function: &Function) -> (Vec<Value>, Option<usize>) {
 /// All functions, each with the key at which it was found, if any, and the address of its code.
 fn functions(lua: &Lua, roots: Vec<Table>) -> Vec<(Option<String>, Option<usize>)> {
     let mut open: Vec<_> = roots.into_iter().map(|root| (None, Value::Table(root))).collect();
-    let (mut seen, mut found) = (HashSet::new(), Vec::new());
+    let mut seen = HashSet::new();
+    let mut found = Vec::new();
     while let Some((name, value)) = open.pop() {
         if !seen.insert((name.clone(), value.to_pointer())) {
             continue;
@@ -74,7 +75,8 @@ fn scripts_reach_only_the_listed_functions() {
     let plain = Lua::new_with(libraries, Default::default()).unwrap();
     let of_lua = functions(&plain, vec![plain.globals()]);
     let interpreter = interpreter();
-    let (lua, sandbox) = (&interpreter.lua, &interpreter.sandbox);
+    let lua = &interpreter.lua;
+    let sandbox = &interpreter.sandbox;
     sandbox.set_loading(true).unwrap();
     let of_types = [
         lua.type_metatable::<mlua::String>(),
@@ -85,7 +87,8 @@ fn scripts_reach_only_the_listed_functions() {
         lua.type_metatable::<mlua::LightUserData>(),
     ];
     let roots = of_types.into_iter().flatten().chain([lua.globals(), sandbox.functions().clone()]);
-    let (mut unguarded, mut ours) = (BTreeSet::new(), BTreeSet::new());
+    let mut unguarded = BTreeSet::new();
+    let mut ours = BTreeSet::new();
     for (name, code) in functions(lua, roots.collect()) {
         // By its code, so that no other name hides a function.
         let names: Vec<_> = of_lua.iter().filter(|it| code.is_some() && it.1 == code).collect();

@@ -45,7 +45,8 @@ impl Span {
         if start > end {
             return 0..0;
         }
-        let (start, end) = (start as u64, end as u64 + 1);
+        let start = start as u64;
+        let end = end as u64 + 1;
         match self.unit {
             RangeUnit::Byte => start * 8..end * 8,
             RangeUnit::Bit => start..end,
@@ -77,7 +78,8 @@ pub fn count(value: &[u8], span: Span) -> u64 {
 /// The part begins with byte `at` of the value.
 pub fn count_in(part: &[u8], at: usize, bits: &Range<u64>) -> u64 {
     let Some(Range { start, end }) = bits_of_part(part, at, bits) else { return 0 };
-    let (first, last) = ((start / 8) as usize, ((end - 1) / 8) as usize);
+    let first = (start / 8) as usize;
+    let last = ((end - 1) / 8) as usize;
     let whole = count_all(&part[first..=last]);
     let before = part[first] & !(0xff >> (start & 7));
     let behind = part[last] & ((0x80 >> ((end - 1) & 7)) - 1);

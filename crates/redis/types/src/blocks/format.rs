@@ -186,7 +186,9 @@ impl<'b> Block<'b> {
             return Err(if wanted.first() < Some(byte) { 0 } else { self.count() });
         }
         // The start of element `low`.
-        let (mut low, mut high, mut start) = (0_usize, self.count(), 0);
+        let mut low = 0_usize;
+        let mut high = self.count();
+        let mut start = 0;
         while low < high {
             // A few comparisons take less time than the sum of the lengths that they would skip.
             let number = if high - low <= LINEAR { low } else { low.midpoint(high) };
@@ -214,8 +216,8 @@ impl<'b> Block<'b> {
         item: Option<&Item<'_>>,
         into: &mut Vec<u8>,
     ) -> Option<()> {
-        let (shape, count) =
-            (self.shape, self.count() - numbers.len() + usize::from(item.is_some()));
+        let shape = self.shape;
+        let count = self.count() - numbers.len() + usize::from(item.is_some());
         if let Some(item) = item {
             let zeros =
                 item.suffix.get(shape.prefix.len()..)?.iter().rev().take_while(|byte| **byte == 0);
@@ -259,13 +261,17 @@ pub(super) fn common(one: &[u8], other: &[u8]) -> usize {
 pub(super) fn write(items: &[Item<'_>], capacity: usize, into: &mut Vec<u8>) -> usize {
     let Some(first) = items.first() else { return 0 };
     let mut shape = Shape { prefix: first.suffix, zeros: 0, width: 0 };
-    let (mut count, mut bytes, mut shortest, mut zeros) = (0, 0, usize::MAX, ZEROS.len());
+    let mut count = 0;
+    let mut bytes = 0;
+    let mut shortest = usize::MAX;
+    let mut zeros = ZEROS.len();
     for Item { suffix, value, arrival } in items.iter().take(MAX_COUNT) {
         let prefix = &shape.prefix[..common(shape.prefix, suffix)];
         zeros = suffix.iter().rev().take(zeros).take_while(|byte| **byte == 0).count();
         shortest = shortest.min(suffix.len());
         bytes += suffix.len() + value.len();
-        let (zeros, width) = (zeros.min(shortest - prefix.len()), shape.width.max(arrival.width()));
+        let zeros = zeros.min(shortest - prefix.len());
+        let width = shape.width.max(arrival.width());
         let all = HEADER + prefix.len() + bytes + (count + 1) * (2 + width);
         if count > 0 && all - (count + 1) * (prefix.len() + zeros) > capacity {
             break;

@@ -12,8 +12,8 @@ use crate::elements::{CollectionId, MIDDLE, SPACING, position_suffix};
 type Records = BTreeMap<Vec<u8>, (ValueTag, Vec<u8>)>;
 
 fn pack(elements: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) -> Records {
-    let (mut packer, mut records) =
-        (Packer::new(CollectionId::new(Slot::of(b"key"), 1)), Records::new());
+    let mut packer = Packer::new(CollectionId::new(Slot::of(b"key"), 1));
+    let mut records = Records::new();
     let mut emit = |key: &[u8], effect: Effect<'_>| {
         let Effect::Set { value, tag, .. } = effect else { panic!("nothing is removed") };
         assert_eq!(records.insert(key.to_vec(), (tag, value.to_vec())), None);
@@ -45,7 +45,8 @@ proptest! {
         all in btree_map(vec(0..2_u8, 7..12), prop_oneof![9 => 0..30_usize, 1 => 240..250_usize], 1..200)
     ) {
         let elements = || all.iter().map(|(suffix, length)| (suffix.clone(), vec![7; *length]));
-        let (records, mut found) = (pack(elements().rev()), Vec::new());
+        let records = pack(elements().rev());
+        let mut found = Vec::new();
         for (key, (tag, value)) in &records {
             prop_assert!(value.len() <= LONGEST);
             each_element(ElementRef { key, value }, *tag, |element, _| {

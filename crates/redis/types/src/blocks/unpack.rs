@@ -17,7 +17,8 @@ pub fn each_element(
         show(record, Arrival::NONE);
         return Some(());
     }
-    let (block, part) = (Block::parse(record.value)?, part_prefix(record.key));
+    let block = Block::parse(record.value)?;
+    let part = part_prefix(record.key);
     let mut key = part.to_vec();
     for element in block.all() {
         key.truncate(part.len());

@@ -89,14 +89,19 @@ impl DataType for Bloom {
     }
 
     fn read_rdb(from: &mut ModuleReader<'_, '_>) -> Option<Bloom> {
-        let (items, layers) = (from.unsigned()?, from.unsigned()?);
+        let items = from.unsigned()?;
+        let layers = from.unsigned()?;
         let mut word = || u32::try_from(from.unsigned()?).ok();
         let mut filter = Bloom::without_layers(word()?, word()?)?;
         for _ in 0..layers {
-            let (capacity, error_rate) = (from.unsigned()?, from.double()?);
-            let (hashes, bits_per_item) = (from.unsigned()?, from.double()?);
-            let (bits, power_of_two) = (from.unsigned()?, from.unsigned()?);
-            let (length, items) = (from.body()?, from.unsigned()?);
+            let capacity = from.unsigned()?;
+            let error_rate = from.double()?;
+            let hashes = from.unsigned()?;
+            let bits_per_item = from.double()?;
+            let bits = from.unsigned()?;
+            let power_of_two = from.unsigned()?;
+            let length = from.body()?;
+            let items = from.unsigned()?;
             let layer = Layer { start: 0, length, items, capacity, error_rate, bits_per_item };
             if (hashes, bits, power_of_two) != (layer.hashes().into(), layer.bits(), 0) {
                 return None;

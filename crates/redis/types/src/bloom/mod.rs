@@ -71,7 +71,8 @@ impl Bloom {
     }
 
     pub fn insert<B: Body>(&mut self, body: &mut B, item: &[u8]) -> Result<Insertion, B::Error> {
-        let (fingerprint, last) = (Fingerprint::of(item), self.layers[self.layers.len() - 1]);
+        let fingerprint = Fingerprint::of(item);
+        let last = self.layers[self.layers.len() - 1];
         if self.has(body, fingerprint)? {
             return Ok(Insertion::Present);
         }

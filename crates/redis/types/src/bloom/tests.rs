@@ -16,7 +16,8 @@ fn filter(error_rate: f64, capacity: u64, expansion: u32) -> Option<Bloom> {
 
 #[test]
 fn a_filter_has_the_bytes_of_redis() {
-    let (mut filter, mut body) = (filter(0.01, 10, 2).unwrap(), vec![0; 16]);
+    let mut filter = filter(0.01, 10, 2).unwrap();
+    let mut body = vec![0; 16];
     assert_eq!(filter.insert(&mut body, b"x"), Ok(Insertion::Added));
     let object = rdb::decode(OF_REDIS, usize::MAX).unwrap();
     let Object::Module(value) = &object else { panic!("{object:?}") };
@@ -26,7 +27,8 @@ fn a_filter_has_the_bytes_of_redis() {
 
 #[test]
 fn a_growing_filter_keeps_all_items_and_about_its_error_rate() {
-    let (mut filter, mut body) = (filter(0.01, 1000, 2).unwrap(), Vec::new());
+    let mut filter = filter(0.01, 1000, 2).unwrap();
+    let mut body = Vec::new();
     let item = |number: u32| number.to_string().into_bytes();
     (0..10_000).for_each(|number| _ = filter.insert(&mut body, &item(number)));
     let mut has = |number: &u32| filter.contains(&mut body, &item(*number)) == Ok(true);

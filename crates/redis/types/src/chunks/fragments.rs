@@ -20,7 +20,8 @@ pub fn changed<'n>(old: &[u8], stored: &[Range<usize>], new: &'n [u8]) -> Option
     if !(stored.len().max(1)..=LONGEST_STRING).contains(&new.len()) {
         return None;
     }
-    let (mut numbers, mut rest) = (0..stored.len(), new);
+    let mut numbers = 0..stored.len();
+    let mut rest = new;
     let fragment = |number: usize| &old[stored[number].clone()];
     while numbers.len() > 1
         && let Some(behind) = rest.strip_prefix(fragment(numbers.start))

@@ -71,10 +71,12 @@ impl Chunks {
 
     /// The bytes in this range, up to the end of the string. Their chunks must be loaded.
     pub fn read(&self, bytes: Range<usize>) -> Vec<u8> {
-        let (from, to) = (bytes.start.min(self.length), bytes.end.min(self.length));
+        let from = bytes.start.min(self.length);
+        let to = bytes.end.min(self.length);
         let mut read = vec![0; to - from];
         for (first, Chunk { bytes, .. }) in self.loaded.range(extent_of(from)..to) {
-            let (start, end) = (from.max(*first), to.min(first + bytes.len()));
+            let start = from.max(*first);
+            let end = to.min(first + bytes.len());
             if start < end {
                 read[start - from..end - from].copy_from_slice(&bytes[start - first..end - first]);
             }

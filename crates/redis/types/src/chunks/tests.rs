@@ -36,7 +36,8 @@ fn load(chunks: &mut Chunks, stored: &Stored, bytes: &Range<usize>) {
 
 #[test]
 fn a_change_writes_one_unit_after_its_extent_was_split() {
-    let (mut stored, mut length) = (Stored::new(), 2 * EXTENT + 1100);
+    let mut stored = Stored::new();
+    let mut length = 2 * EXTENT + 1100;
     save(Chunks::of(&vec![7; length], EXTENT).changed(), &mut stored);
     for (at, records, bytes) in
         [(5000, 32, EXTENT), (9000, 1, UNIT), (9000, 0, 0), (length, 2, 1101), (length + 1, 1, 78)]
@@ -88,12 +89,14 @@ proptest! {
             0..24,
         ),
     ) {
-        let (mut expected, mut stored) = (vec![1; length], Stored::new());
+        let mut expected = vec![1; length];
+        let mut stored = Stored::new();
         save(Chunks::of(&expected, cut_into).changed(), &mut stored);
         for command in writes.chunks(3) {
             let mut chunks = Chunks::stored(expected.len());
             for &(at, length, byte) in command {
-                let (range, bytes) = (at..at + length, vec![byte; length]);
+                let range = at..at + length;
+                let bytes = vec![byte; length];
                 load(&mut chunks, &stored, &range);
                 let known = range.start.min(expected.len())..range.end.min(expected.len());
                 prop_assert_eq!(chunks.read(range.clone()), &expected[known]);
@@ -110,9 +113,11 @@ proptest! {
     fn fragments_are_like_a_vector(
         splices in prop::collection::vec((0..4000_usize, 0..900_usize, 20..900_usize, 0..3_u8), 1..9),
     ) {
-        let (mut old, mut stored) = (vec![1; 1000], Stored::new());
+        let mut old = vec![1; 1000];
+        let mut stored = Stored::new();
         for (at, removed, added, byte) in splices {
-            let (mut new, at) = (old.clone(), at % old.len());
+            let mut new = old.clone();
+            let at = at % old.len();
             drop(new.splice(at..old.len().min(at + removed), vec![byte; added]));
             let ranges = stored.values().scan(0, |end, fragment| {
                 *end += fragment.len();

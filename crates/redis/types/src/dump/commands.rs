@@ -61,8 +61,8 @@ impl Key<'_> {
             }
             return Ok(());
         };
-        let (counters, Stream { groups, producers, .. }) =
-            (set_counters(&self.name, &state), state);
+        let counters = set_counters(&self.name, &state);
+        let Stream { groups, producers, .. } = state;
         // Groups and producers come first, as only `RESTORE` keeps all that they know.
         add(self.restore(&Object::Stream(Stream { groups, producers, ..Stream::default() }), None))?;
         large.pieces().try_for_each(|piece| append(&self.name, &piece?, 0, add))?;

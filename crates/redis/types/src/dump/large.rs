@@ -26,7 +26,8 @@ pub struct Large<'r> {
 impl<'r> Large<'r> {
     pub(super) fn of(reader: &'r Reader, tag: ValueTag, root: &[u8]) -> io::Result<Large<'r>> {
         let large = || {
-            let (value_type, id) = (ValueType::of(tag, root)?, CollectionId::of_root(root)?);
+            let value_type = ValueType::of(tag, root)?;
+            let id = CollectionId::of_root(root)?;
             Some(Large {
                 reader,
                 value_type,
@@ -69,7 +70,8 @@ impl<'r> Large<'r> {
         };
         let mut elements = self.reader.elements(range).peekable();
         let mut next = move || loop {
-            let (mut piece, mut length) = (Vec::new(), 0);
+            let mut piece = Vec::new();
+            let mut length = 0;
             let continues = |next: &io::Result<Element>| {
                 next.as_ref().map_or(true, |it| later_piece(it).is_some())
             };
@@ -98,7 +100,8 @@ impl<'r> Large<'r> {
         if self.value_type != ValueType::Stream {
             return Ok(None);
         }
-        let (all, blocks) = (self.id.range(self.parts), self.blocks());
+        let all = self.id.range(self.parts);
+        let blocks = self.blocks();
         let before = self.reader.elements(all.start..blocks.start);
         let elements = before.chain(self.reader.elements(blocks.end..all.end));
         let state = self.object(elements.collect::<io::Result<_>>()?).ok_or_else(malformed)?;
@@ -140,7 +143,8 @@ impl<'r> Large<'r> {
                 Ok(packed)
             };
         }
-        let (mut found, mut length) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut length = 0;
         for element in self.reader.elements(self.id.range(self.parts)) {
             let element = element?;
             length += match later_piece(&element) {
@@ -179,7 +183,8 @@ impl<'r> Large<'r> {
     /// The pieces of a string, with zeros for the missing chunks.
     fn bytes(&self) -> impl Iterator<Item = io::Result<Object>> {
         let mut chunks = self.reader.elements(self.id.range(self.parts));
-        let (mut start, mut later) = (0, None::<Element>);
+        let mut start = 0;
+        let mut later = None::<Element>;
         let mut next = move || {
             let mut piece = Vec::new();
             while let Some(chunk) = later.take().map(Ok).or_else(|| chunks.next()).transpose()? {

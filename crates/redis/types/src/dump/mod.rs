@@ -78,7 +78,8 @@ pub struct Reader {
 /// # Errors
 /// If the store is closed.
 pub fn elements_of(store: &KvStore) -> aryavarth::Result<Option<Keyspace>> {
-    let (name, kind) = (ELEMENTS.name, Keyspace::ordered());
+    let name = ELEMENTS.name;
+    let kind = Keyspace::ordered();
     if !store.keyspaces().iter().any(|known| known.name == name && known.kind == kind) {
         return Ok(None);
     }
@@ -127,7 +128,8 @@ impl Reader {
             // On a node, the section of a client's key is its slot.
             false => self.snapshot.iter_sections(keyspace, *slots.start()..slots.end() + 1),
         };
-        let (names, keyspace) = (entries.keys(), keyspace.clone());
+        let names = entries.keys();
+        let keyspace = keyspace.clone();
         let read = move |name: aryavarth::Result<Vec<u8>>| {
             let name = name.map_err(io::Error::other)?;
             if !slots.contains(&Slot::of(&name).number()) {
@@ -276,7 +278,8 @@ impl Reader {
 }
 
 fn too_long(value_type: ValueType, limit: usize) -> io::Error {
-    let (name, limit) = (value_type.name(), limit >> 20);
+    let name = value_type.name();
+    let limit = limit >> 20;
     let text = format!("this {name} is too long for one value: it has more than {limit} MiB");
     io::Error::new(ErrorKind::FileTooLarge, text)
 }

@@ -11,7 +11,8 @@ const LATER: u64 = 1 << 45;
 fn store_with(object: Object) -> KvStore {
     let store = KvStore::in_memory().unwrap();
     store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered()).unwrap();
-    let (id, mut batch) = (CollectionId::new(Slot::of(b"key"), 7), WriteBatch::new());
+    let id = CollectionId::new(Slot::of(b"key"), 7);
+    let mut batch = WriteBatch::new();
     let tag = object.value_type().root_tag();
     let mut root = id.root().to_vec();
     batch.in_keyspace(ELEMENTS.number);
@@ -81,7 +82,8 @@ fn stream_with_divided_blocks() -> Object {
         id: EntryId::new(millis, 0),
         fields: vec![(b"f".to_vec(), vec![b'x'; 550])],
     };
-    let (entries, last_id) = ((1..=5000).map(entry).collect(), EntryId::new(5000, 0));
+    let entries = (1..=5000).map(entry).collect();
+    let last_id = EntryId::new(5000, 0);
     Object::Stream(rdb::Stream { entries, last_id, entries_added: 5000, ..rdb::Stream::default() })
 }
 
@@ -98,7 +100,8 @@ fn sorted(mut object: Object) -> Object {
 #[test]
 fn large_values_come_in_bounded_pieces_and_make_the_same_value() {
     for object in large_values() {
-        let (name, store) = (object.value_type().name(), store_with(object.clone()));
+        let name = object.value_type().name();
+        let store = store_with(object.clone());
         let reader = Reader::new(&store).unwrap();
         let key = reader.keys(&store, ALL_SLOTS).next().unwrap().unwrap();
         let mut lengths = Vec::new();
@@ -127,7 +130,8 @@ fn expired_fields_are_neither_read_nor_counted() {
         |name: &str, expires_at| Field { name: name.into(), value: vec![0; 99], expires_at };
     let alive = vec![field("a", None), field("b", Some(LATER))];
     let store = store_with(Object::Hash([&alive[..], &[field("c", Some(5))]].concat()));
-    let (reader, entry) = (Reader::new(&store).unwrap(), store.get_entry("key").unwrap().unwrap());
+    let reader = Reader::new(&store).unwrap();
+    let entry = store.get_entry("key").unwrap().unwrap();
     assert_eq!(reader.field_deadlines(&entry).unwrap(), 1);
     let Value::Whole(read) = reader.key(entry).unwrap().unwrap().value else { panic!("large") };
     assert_eq!(sorted(read), Object::Hash(alive));
@@ -137,7 +141,8 @@ fn expired_fields_are_neither_read_nor_counted() {
 #[test]
 fn a_packed_collection_has_a_maximum_length() {
     let store = store_with(Object::List(vec![vec![b'x'; 5000]; 3]));
-    let (reader, root) = (Reader::new(&store).unwrap(), store.get_entry("key").unwrap().unwrap());
+    let reader = Reader::new(&store).unwrap();
+    let root = store.get_entry("key").unwrap().unwrap();
     let pack = |limit| reader.pack(root.tag, &root.value, limit);
     let packed = pack(20_000).unwrap().unwrap();
     for limit in [packed.len() - 1, 200] {
@@ -154,8 +159,8 @@ fn the_chunks_of_a_module_type_make_the_same_value() {
         let object =
             crate::module::tests::canvas([vec![1; 5000], vec![0; zeros], vec![2]].concat());
         let store = store_with(object.clone());
-        let (reader, root) =
-            (Reader::new(&store).unwrap(), store.get_entry("key").unwrap().unwrap());
+        let reader = Reader::new(&store).unwrap();
+        let root = store.get_entry("key").unwrap().unwrap();
         let packed = reader.pack(root.tag, &root.value, usize::MAX).unwrap();
         assert!(packed == types::pack(object.clone()).ok().map(|(_, bytes)| bytes));
         assert_eq!(

@@ -50,8 +50,8 @@ pub fn contradiction(
     record: &Entry,
     now: UnixMillis,
 ) -> aryavarth::Result<Option<Contradiction>> {
-    let (id, value_type) =
-        (CollectionId::of_root(&record.value), ValueType::of(record.tag, &record.value));
+    let id = CollectionId::of_root(&record.value);
+    let value_type = ValueType::of(record.tag, &record.value);
     let Some((id, value_type)) = id.zip(value_type) else {
         return Ok(Some("its root is malformed"));
     };
@@ -147,7 +147,8 @@ impl Tally {
 
     fn add(&mut self, element: ElementRef<'_>) -> Result<(), Contradiction> {
         require(element.is_valid(), "it has a malformed element")?;
-        let (suffix, value) = (element.suffix(), element.value);
+        let suffix = element.suffix();
+        let value = element.value;
         match self.value_type {
             ValueType::String if element.is_in(Part::Chunks) => {
                 let first = chunks::first(element, self.body_length).ok_or("its chunks overlap")?;

@@ -10,7 +10,8 @@ impl ElementRef<'_> {
     /// Whether commands could have stored this element. Other elements of the collection may
     /// contradict it: a set, a hash and a sorted set have the same part for their names.
     pub fn is_valid(self) -> bool {
-        let (suffix, value) = (self.suffix(), self.value);
+        let suffix = self.suffix();
+        let value = self.value;
         let has_name =
             |suffix: &[u8]| suffix.len() >= HASH_LENGTH && name_suffix(name(suffix)) == suffix;
         let is_in = |part| self.is_in(part);

@@ -50,7 +50,8 @@ impl ElementList {
 
     pub fn items(&self) -> impl Iterator<Item = (Part, Item<'_>)> {
         self.spans.iter().map(|&Span { part, arrival, start, middle, end }| {
-            let (suffix, value) = (&self.bytes[start..middle], &self.bytes[middle..end]);
+            let suffix = &self.bytes[start..middle];
+            let value = &self.bytes[middle..end];
             (part, Item { suffix, value, arrival })
         })
     }

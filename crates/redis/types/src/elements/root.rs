@@ -137,7 +137,8 @@ mod tests {
     #[test]
     fn a_root_contains_the_deadlines_of_a_hash() {
         let id = CollectionId::new(Slot::of(b"key"), 7);
-        let (lasting, expiring) = (id.root(), id.expiring_root(UnixMillis(5)));
+        let lasting = id.root();
+        let expiring = id.expiring_root(UnixMillis(5));
         assert_eq!(with_key_deadline(&lasting, Some(UnixMillis(3))), None);
         assert_eq!((end(&lasting), end(&expiring)), (None, Some(UnixMillis(5))));
         assert_eq!(key_deadline(&lasting, Some(UnixMillis(3))), Some(UnixMillis(3)));
@@ -157,7 +158,8 @@ mod tests {
     #[test]
     fn other_bytes_are_no_root() {
         let id = CollectionId::new(Slot::of(b"key"), 7);
-        let (lasting, expiring) = (id.root().to_vec(), id.expiring_root(UnixMillis(5)));
+        let lasting = id.root().to_vec();
+        let expiring = id.expiring_root(UnixMillis(5));
         for root in [lasting, expiring] {
             assert_eq!(CollectionId::of_root(&root[..root.len() - 1]), None);
             assert_eq!(CollectionId::of_root(&[&root[..], &[0]].concat()), None);

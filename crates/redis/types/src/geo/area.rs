@@ -60,11 +60,13 @@ impl Area {
         };
         let Point { longitude, latitude } = self.center;
         let height = half_height / EARTH_RADIUS / RADIANS;
-        let (north, south) = (latitude + height, latitude - height);
+        let north = latitude + height;
+        let south = latitude - height;
         // Circles of latitude are shorter near the poles.
         let nearest_pole = if latitude < 0.0 { south } else { north };
         let width = half_width / EARTH_RADIUS / (nearest_pole * RADIANS).cos() / RADIANS;
-        let (west, east) = (longitude - width, longitude + width);
+        let west = longitude - width;
+        let east = longitude + width;
 
         let mut steps = steps_for(reach, latitude);
         let mut cell = grid.cell(self.center, steps);

@@ -44,7 +44,8 @@ impl Grid {
         let count = f64::from(1u32 << cell.steps);
         let degrees = |place: f64, most: f64| -most + place / count * (most + most);
         let (longitude, latitude) = cell.place();
-        let (longitude, latitude) = (f64::from(longitude), f64::from(latitude));
+        let longitude = f64::from(longitude);
+        let latitude = f64::from(latitude);
         Edges {
             west: degrees(longitude, self.longitude),
             east: degrees(longitude + 1.0, self.longitude),
@@ -55,7 +56,8 @@ impl Grid {
 
     pub(super) fn center(&self, cell: Cell) -> Point {
         let edges = self.edges(cell);
-        let (longitude, latitude) = (self.longitude, self.latitude);
+        let longitude = self.longitude;
+        let latitude = self.latitude;
         Point {
             longitude: ((edges.west + edges.east) / 2.0).clamp(-longitude, longitude),
             latitude: ((edges.south + edges.north) / 2.0).clamp(-latitude, latitude),

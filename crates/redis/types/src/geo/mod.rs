@@ -57,7 +57,8 @@ impl Point {
 
     /// The distance in meters, on a sphere.
     pub fn distance(self, other: Point) -> f64 {
-        let (from, to) = (self.latitude * RADIANS, other.latitude * RADIANS);
+        let from = self.latitude * RADIANS;
+        let to = other.latitude * RADIANS;
         let longitude = ((other.longitude * RADIANS - self.longitude * RADIANS) / 2.0).sin();
         if longitude == 0.0 {
             return EARTH_RADIUS * (to - from).abs();

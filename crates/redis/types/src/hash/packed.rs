@@ -62,7 +62,8 @@ impl Header {
     pub(super) fn read(from: &mut &[u8]) -> Option<Header> {
         let form = *from.split_off_first()?;
         let may_expire = form & MAY_EXPIRE != 0;
-        let (mut end, mut key_deadline) = (None, None);
+        let mut end = None;
+        let mut key_deadline = None;
         if may_expire {
             end = read_deadline(from)?;
             key_deadline = read_deadline(from)?;
@@ -75,7 +76,8 @@ impl Header {
 /// Reads one field. `None` at the end, or if the bytes are malformed.
 #[inline]
 pub(super) fn read_field<'a>(from: &mut &'a [u8], header: &Header) -> Option<Field<'a>> {
-    let (name, value) = (read_length(from)?, read_length(from)?);
+    let name = read_length(from)?;
+    let value = read_length(from)?;
     let deadline = if header.may_expire { read_deadline(from)? } else { None };
     Some(Field { name: read_bytes(from, name)?, value: read_bytes(from, value)?, deadline })
 }
@@ -86,7 +88,9 @@ pub(super) fn write<'f>(
     encoding: Encoding,
     fields: impl Iterator<Item = Field<'f>> + Clone,
 ) {
-    let (mut count, mut expiring, mut last) = (0, 0, None::<UnixMillis>);
+    let mut count = 0;
+    let mut expiring = 0;
+    let mut last = None::<UnixMillis>;
     for field in fields.clone() {
         count += 1;
         expiring += u64::from(field.deadline.is_some());

@@ -64,7 +64,8 @@ fn a_record_expires_with_its_last_field() {
 
 /// The hash that is read from the elements of a large one.
 fn gathered(hash: &Hash) -> Hash {
-    let (id, mut found) = (CollectionId::new(Slot::of(b"key"), 1), Vec::new());
+    let id = CollectionId::new(Slot::of(b"key"), 1);
+    let mut found = Vec::new();
     let scattered = hash.scatter(&mut |part, suffix, value| {
         found.push(Element { key: id.key(part, suffix), value: value.to_vec() });
     });
@@ -168,7 +169,8 @@ proptest! {
     fn a_hash_behaves_like_a_list(commands in prop::collection::vec(
         prop::collection::vec(step(), 0..80), 0..8)
     ) {
-        let (mut model, mut packed) = (Model::new(), encoded(&Hash::default()));
+        let mut model = Model::new();
+        let mut packed = encoded(&Hash::default());
         for steps in commands {
             let mut hash = Hash::decode(&packed).unwrap();
             for step in steps {

@@ -80,7 +80,8 @@ pub(super) fn runs(mut bytes: &[u8]) -> impl Iterator<Item = Result<Run, HyperLo
 
 /// How many registers have each value.
 pub(super) fn histogram(bytes: &[u8]) -> Result<[u32; 64], HyperLogLogError> {
-    let (mut counts, mut left) = ([0; 64], super::REGISTERS);
+    let mut counts = [0; 64];
+    let mut left = super::REGISTERS;
     for run in runs(bytes) {
         let Run { value, length } = run?;
         left = left.checked_sub(length).ok_or(HyperLogLogError::Corrupt)?;
@@ -112,7 +113,9 @@ pub(super) fn raise(
         return Ok(Raised::TooLarge);
     }
     // The run that contains the register, the one before it, and the first register of the run.
-    let (mut place, mut previous, mut start) = (HEADER, HEADER, 0);
+    let mut place = HEADER;
+    let mut previous = HEADER;
+    let mut start = 0;
     let (run, size) = loop {
         let (run, size) = first(&bytes[place..]).ok_or(HyperLogLogError::Corrupt)?;
         if index < start + run.length {

@@ -60,7 +60,8 @@ fn large_values_have_the_bytes_of_redis() {
 
 #[test]
 fn both_forms_have_the_same_registers() {
-    let (sparse, mut dense) = (of_numbers(1000), of_numbers(1000));
+    let sparse = of_numbers(1000);
+    let mut dense = of_numbers(1000);
     dense.make_dense().unwrap();
     assert!(dense.is_dense() && !sparse.is_dense());
     assert_eq!(sparse.registers(), dense.registers());
@@ -71,7 +72,8 @@ fn both_forms_have_the_same_registers() {
 
 #[test]
 fn merging() {
-    let (mut one, mut other) = (HyperLogLog::default(), HyperLogLog::default());
+    let mut one = HyperLogLog::default();
+    let mut other = HyperLogLog::default();
     add(&mut one, ["x", "y"]);
     add(&mut other, ["y", "z"]);
     let mut registers = Registers::default();

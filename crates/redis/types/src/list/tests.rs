@@ -51,7 +51,8 @@ fn remove_equal(model: &mut VecDeque<Vec<u8>>, item: &[u8], end: End, most: usiz
 proptest! {
     #[test]
     fn it_does_what_a_deque_does(steps in prop::collection::vec(step(), 0..40)) {
-        let (mut list, mut model) = (List::default(), VecDeque::new());
+        let mut list = List::default();
+        let mut model = VecDeque::new();
         for step in steps {
             match step {
                 Step::Push(end, items) => {

@@ -79,8 +79,10 @@ impl OpenBody {
         mut load: impl FnMut(usize) -> Result<Chunk, E>,
     ) -> Result<(), E> {
         for (start, in_chunk, in_bytes) in parts(at, bytes.len()) {
-            let (chunk, offset) = (self.chunk(start, &mut load)?, in_chunk.start);
-            let (old, new) = (&mut chunk.bytes[in_chunk], &bytes[in_bytes]);
+            let chunk = self.chunk(start, &mut load)?;
+            let offset = in_chunk.start;
+            let old = &mut chunk.bytes[in_chunk];
+            let new = &bytes[in_bytes];
             if old != new {
                 chunk.patch = chunk.patch.and_then(|patch| patch.with_change(offset, old, new));
                 old.copy_from_slice(new);
@@ -111,7 +113,8 @@ impl OpenBody {
 /// of the overlap both in the chunk and in those bytes.
 fn parts(at: usize, length: usize) -> impl Iterator<Item = (usize, Range<usize>, Range<usize>)> {
     (at - at % CHUNK..at + length).step_by(CHUNK).map(move |start| {
-        let (from, to) = (start.max(at), (start + CHUNK).min(at + length));
+        let from = start.max(at);
+        let to = (start + CHUNK).min(at + length);
         (start, from - start..to - start, from - at..to - at)
     })
 }

@@ -108,9 +108,11 @@ impl<'a> Header<'a> {
             let have_same_start =
                 |a: &Element, b: &Element| chunk_start(a.borrowed()) == chunk_start(b.borrowed());
             for patched in chunks.get(first..end)?.chunk_by(have_same_start) {
-                let (start, mut bytes) = (chunk_start(patched[0].borrowed())?, [0; CHUNK]);
+                let start = chunk_start(patched[0].borrowed())?;
+                let mut bytes = [0; CHUNK];
                 patched.iter().try_for_each(|it| copy_chunk(it.borrowed(), start, &mut bytes))?;
-                let (from, to) = (start.max(range.start), (start + CHUNK).min(range.end));
+                let from = start.max(range.start);
+                let to = (start + CHUNK).min(range.end);
                 commands.push((loader.fill)(key, from, &bytes[from - start..to - start]));
             }
         }
@@ -183,7 +185,8 @@ pub(crate) fn chunk_start(chunk: ElementRef<'_>) -> Option<usize> {
 /// malformed, or outside of the part. A patch is applied, so it must follow its chunk.
 pub(crate) fn copy_chunk(chunk: ElementRef<'_>, at: usize, part: &mut [u8]) -> Option<()> {
     let start = chunk_start(chunk)?;
-    let (from, to) = (start.max(at), (start + CHUNK).min(at + part.len()));
+    let from = start.max(at);
+    let to = (start + CHUNK).min(at + part.len());
     (from < to).then(|| match Patch::decode(chunk.value) {
         Some(patch) => {
             let bits = patch.bits().filter(|(byte, _)| (from..to).contains(&(start + byte)));

@@ -71,7 +71,8 @@ fn a_row_is_enough_to_store_and_to_dump_a_value() {
 #[test]
 fn zeros_take_no_chunks_but_count_for_maxmemory() {
     let (tag, packed) = types::pack(canvas([vec![1], vec![0; 9000], vec![2]].concat())).unwrap();
-    let (id, mut chunks) = (CollectionId::new(Slot::of(b"k"), 7), Vec::new());
+    let id = CollectionId::new(Slot::of(b"k"), 7);
+    let mut chunks = Vec::new();
     let division = types::scatter(tag, &packed, &mut |part, suffix, value| {
         chunks.push(Element { key: id.key(part, suffix), value: value.to_vec() });
     });
@@ -103,7 +104,8 @@ proptest! {
             1..16,
         ),
     ) {
-        let (mut body, mut stored) = (OpenBody::of(&expected), BTreeMap::<usize, Vec<u8>>::new());
+        let mut body = OpenBody::of(&expected);
+        let mut stored = BTreeMap::<usize, Vec<u8>>::new();
         expected.resize(8 * CHUNK, 0);
         for (at, bytes) in writes {
             let load = |start| {
@@ -111,12 +113,14 @@ proptest! {
                 let patch = stored.get(&(start + PATCH_OFFSET)).map(|it| Patch::decode(it).unwrap());
                 Ok::<_, Infallible>(Chunk::stored(bytes, patch.unwrap_or(Patch::EMPTY)))
             };
-            let (Ok(()), Ok(())) = (body.write(at, &bytes, load), expected.write(at, &bytes));
+            let Ok(()) = body.write(at, &bytes, load);
+            let Ok(()) = expected.write(at, &bytes);
             let mut found = vec![9; expected.len() - at / 2];
             let Ok(()) = body.read(at / 2, &mut found, load);
             prop_assert_eq!(&found, &expected[at / 2..]);
             stored.extend(body.changed(usize::MAX).map(|(at, it)| (at, it.to_vec())));
-            let (id, mut copy) = (CollectionId::new(Slot::of(b"k"), 7), vec![0; expected.len() - at]);
+            let id = CollectionId::new(Slot::of(b"k"), 7);
+            let mut copy = vec![0; expected.len() - at];
             for (position, value) in stored.range(at - at % CHUNK..) {
                 let key = &id.key(CHUNKS.main, &(*position as u64).to_be_bytes());
                 copy_chunk(ElementRef { key, value }, at, &mut copy).unwrap();

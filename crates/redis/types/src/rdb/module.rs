@@ -92,7 +92,8 @@ impl<'r, 'a> ModuleReader<'r, 'a> {
 pub(crate) const fn id(name: &str, version: u16) -> u64 {
     assert!(name.len() == NAME_LENGTH, "the name of a module type has 9 characters: add `-`");
     assert!(version >> VERSION_BITS == 0, "the version is too high");
-    let (mut id, mut place) = (0, 0);
+    let mut id = 0;
+    let mut place = 0;
     while place < NAME_LENGTH {
         let mut letter = 0;
         while LETTERS[letter] != name.as_bytes()[place] {
@@ -121,7 +122,8 @@ pub(super) fn known(id: u64) -> Option<ModuleType> {
 
 /// Reads what follows the id. `None` if it is malformed, or the type or its version is unknown.
 pub(super) fn read(id: u64, reader: &mut Reader<'_>) -> Option<ModuleValue> {
-    let (module_type, mut fields) = (known(id)?, ModuleReader::new(id, reader));
+    let module_type = known(id)?;
+    let mut fields = ModuleReader::new(id, reader);
     let state = (module_type.functions().read_rdb)(&mut fields)?;
     fields.end()?;
     ModuleValue::new(module_type, state, fields.body)

@@ -138,7 +138,8 @@ type Unpack = fn(&[u8], &mut Take<'_>) -> Option<()>;
 
 /// Reads a string with packed items.
 fn packed(reader: &mut Reader<'_>, unpack: Unpack) -> Option<Vec<Vec<u8>>> {
-    let (bytes, mut found) = (reader.string()?, Vec::new());
+    let bytes = reader.string()?;
+    let mut found = Vec::new();
     unpack(&bytes, &mut |item| {
         let item = item.to_vec();
         reader.charge(item.len())?;
@@ -209,7 +210,8 @@ fn hash(
     let mut fields = Vec::new();
     for _ in 0..reader.count()? {
         let expires_at = expires_at(reader)?;
-        let (name, value) = (reader.string()?.into_owned(), reader.string()?.into_owned());
+        let name = reader.string()?.into_owned();
+        let value = reader.string()?.into_owned();
         fields.push(Field { name, value, expires_at });
     }
     Some(Object::Hash(fields))
@@ -219,7 +221,8 @@ fn hash(
 fn hash_of_valkey(reader: &mut Reader<'_>) -> Option<Object> {
     let mut fields = Vec::new();
     for _ in 0..reader.count()? {
-        let (name, value) = (reader.string()?.into_owned(), reader.string()?.into_owned());
+        let name = reader.string()?.into_owned();
+        let value = reader.string()?.into_owned();
         let expires_at = Some(reader.u64()?).filter(|at| *at != u64::MAX);
         fields.push(Field { name, value, expires_at });
     }
@@ -239,7 +242,8 @@ fn expiring_hash(reader: &mut Reader<'_>) -> Option<Object> {
     let mut elements = elements.into_iter();
     let mut fields = Vec::with_capacity(elements.len() / 3);
     while let Some(name) = elements.next() {
-        let (value, millis) = (elements.next()?, elements.next()?);
+        let value = elements.next()?;
+        let millis = elements.next()?;
         let expires_at = deadline(u64::try_from(integer::parse_i64(&millis)?).ok()?);
         fields.push(Field { name, value, expires_at });
     }
@@ -250,7 +254,8 @@ fn pairs(elements: Vec<Vec<u8>>) -> Option<Vec<(Vec<u8>, Vec<u8>)>> {
     if !elements.len().is_multiple_of(2) {
         return None;
     }
-    let (mut found, mut elements) = (Vec::new(), elements.into_iter());
+    let mut found = Vec::new();
+    let mut elements = elements.into_iter();
     while let (Some(first), Some(second)) = (elements.next(), elements.next()) {
         found.push((first, second));
     }

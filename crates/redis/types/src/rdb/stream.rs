@@ -149,7 +149,8 @@ fn read_id(reader: &mut Reader<'_>) -> Option<EntryId> {
 }
 
 fn group(reader: &mut Reader<'_>, stream: &Stream, layout: Layout) -> Option<Group> {
-    let (name, last_id) = (reader.string()?.into_owned(), read_id(reader)?);
+    let name = reader.string()?.into_owned();
+    let last_id = read_id(reader)?;
     let entries_read = match layout {
         Layout::First => entries_up_to(stream, last_id),
         _ => Some(reader.length()?).filter(|count| *count != u64::MAX),
@@ -157,7 +158,8 @@ fn group(reader: &mut Reader<'_>, stream: &Stream, layout: Layout) -> Option<Gro
     let mut pending = Vec::new();
     for _ in 0..reader.count()? {
         let id = node_id(reader.take(16)?)?;
-        let (delivered_at, deliveries) = (reader.u64()?, reader.length()?);
+        let delivered_at = reader.u64()?;
+        let deliveries = reader.length()?;
         pending.push((id, delivered_at, deliveries, None));
     }
     if !pending.is_sorted_by(|one, next| one.0 < next.0) {
@@ -180,7 +182,8 @@ fn group(reader: &mut Reader<'_>, stream: &Stream, layout: Layout) -> Option<Gro
     };
     let mut consumers = Vec::new();
     for number in 0..reader.count()? {
-        let (name, seen_at) = (reader.string()?.into_owned(), reader.u64()?);
+        let name = reader.string()?.into_owned();
+        let seen_at = reader.u64()?;
         let active_at = match layout {
             Layout::Third | Layout::Fourth | Layout::Fifth => {
                 Some(reader.u64()?).filter(|at| *at != u64::MAX)

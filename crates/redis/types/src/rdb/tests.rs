@@ -79,7 +79,8 @@ fn reads_what_redis_dumped() {
 #[test]
 fn writes_as_redis_but_for_version_and_compression() {
     for (value, payload) in dumped() {
-        let (redis, ours) = (from_hex(payload), encode_string(&value));
+        let redis = from_hex(payload);
+        let ours = encode_string(&value);
         let body = |payload: &[u8]| payload[..payload.len() - 10].to_vec();
         if redis[1] != COMPRESSED {
             assert_eq!(body(&ours), body(&redis));

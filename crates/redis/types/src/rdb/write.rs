@@ -83,7 +83,8 @@ pub fn encode_exactly(object: &Object) -> Vec<u8> {
         Object::Stream(stream) if !stream.has_producers() => stream,
         _ => return encode(object),
     };
-    let (mut out, entries) = (vec![kind::STREAM_3], &stream.entries);
+    let mut out = vec![kind::STREAM_3];
+    let entries = &stream.entries;
     write_length(&mut out, entries.nodes().len() as u64);
     stream::write_nodes(entries, &mut out);
     stream::write_state(
@@ -118,8 +119,12 @@ pub(super) struct Outline {
 
 impl Outline {
     pub fn new(value_type: ValueType, format: Format) -> Outline {
-        let (first_deadline, first_id) = (None, None);
-        let (count, field_deadlines, entries, has_producers) = (0, 0, 0, false);
+        let first_deadline = None;
+        let first_id = None;
+        let count = 0;
+        let field_deadlines = 0;
+        let entries = 0;
+        let has_producers = false;
         Outline {
             format,
             value_type,

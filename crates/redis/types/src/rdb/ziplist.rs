@@ -24,7 +24,9 @@ pub(super) fn elements(bytes: &[u8], take: &mut Take<'_>) -> Option<()> {
     if header[..4] != u32::try_from(bytes.len()).ok()?.to_le_bytes() {
         return None;
     }
-    let (mut count, mut last, mut last_length) = (0_usize, HEADER_LENGTH, 0);
+    let mut count = 0_usize;
+    let mut last = HEADER_LENGTH;
+    let mut last_length = 0;
     while *rest.first()? != END {
         last = bytes.len() - rest.len();
         let (before, start) = match rest[0] {

@@ -144,7 +144,8 @@ impl Collection for Set {
 
     fn decode(bytes: &[u8]) -> Option<Set> {
         let mut members = Members::read(bytes)?;
-        let (encoding, count) = (members.encoding, members.len());
+        let encoding = members.encoding;
+        let count = members.len();
         if encoding == Encoding::Intset {
             let integers: Vec<i64> = std::iter::from_fn(|| members.next_integer()).collect();
             let is_whole = integers.len() == count && members.rest.is_empty();

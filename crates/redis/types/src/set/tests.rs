@@ -100,7 +100,8 @@ proptest! {
     fn a_set_behaves_like_a_sorted_one(
         steps in prop::collection::vec((member(), any::<bool>(), 0..20u8), 0..1500)
     ) {
-        let (mut set, mut model) = (Set::default(), BTreeSet::new());
+        let mut set = Set::default();
+        let mut model = BTreeSet::new();
         for (member, is_added, pause) in steps {
             let bytes = member.as_bytes();
             prop_assert_eq!(set.contains(bytes), model.contains(&member));

@@ -57,7 +57,8 @@ mod tests {
 
     #[test]
     fn infinities_that_cancel_are_zero() {
-        let (high, low) = (f64::INFINITY, f64::NEG_INFINITY);
+        let high = f64::INFINITY;
+        let low = f64::NEG_INFINITY;
         assert_eq!(Aggregate::Sum.combine(Some(high), low), 0.0);
         assert_eq!(Aggregate::Sum.combine(None, Aggregate::Sum.weigh(0.0, high)), 0.0);
         assert_eq!(Aggregate::Min.combine(Some(1.0), f64::NAN), 1.0);

@@ -259,7 +259,8 @@ impl SortedSet {
         let mut places: Vec<usize> = self.find(members).into_iter().flatten().collect();
         places.sort_unstable();
         places.dedup();
-        let (mut place, mut removed) = (0, places.iter().peekable());
+        let mut place = 0;
+        let mut removed = places.iter().peekable();
         self.entries.retain(|_| {
             let is_removed = removed.next_if(|removed| **removed == place).is_some();
             place += 1;

@@ -153,7 +153,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #[test]
     fn as_a_map_that_is_sorted(steps in steps()) {
-        let (mut set, mut model) = (SortedSet::default(), HashMap::new());
+        let mut set = SortedSet::default();
+        let mut model = HashMap::new();
         for step in steps {
             match step {
                 Step::Add(pairs) => {

@@ -124,7 +124,8 @@ impl<'a> Block<'a> {
         if items.integer()? != 0 {
             return None;
         }
-        let (mut found, mut last) = ([0; 2], None);
+        let mut found = [0; 2];
+        let mut last = None;
         let mut ids = BlockIds::default();
         while let Some(flags) = items.next() {
             let flags = flags.integer()?;
@@ -326,7 +327,8 @@ impl<'a> Entry<'a> {
 
     /// Names and values in turn.
     pub fn fields(&self) -> impl Iterator<Item = Item<'a>> + use<'a> {
-        let (mut names, mut values) = (self.names.clone(), self.values.clone());
+        let mut names = self.names.clone();
+        let mut values = self.values.clone();
         (0..2 * self.count).map_while(move |number| match &mut names {
             Some(names) if number % 2 == 0 => names.next(),
             _ => values.next(),
@@ -349,7 +351,8 @@ impl<'a> Iterator for Entries<'a> {
     fn next(&mut self) -> Option<Entry<'a>> {
         let position = self.rest.position();
         let flags = self.rest.integer()?;
-        let (millis, sequence) = (self.rest.integer()?, self.rest.integer()?);
+        let millis = self.rest.integer()?;
+        let sequence = self.rest.integer()?;
         let id = self.first_id.plus(millis, sequence);
         let names = (flags & SAME_NAMES != 0).then(|| self.names.clone());
         let (count, items) = match names {

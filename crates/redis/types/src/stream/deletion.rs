@@ -102,7 +102,8 @@ impl Stream<'_> {
         trimming: &mut EntryTrimming,
     ) -> Option<bool> {
         let mut groups = self.take_groups()?;
-        let (last_id, mut excess) = (block.last_id, trimming.excess());
+        let last_id = block.last_id;
+        let mut excess = trimming.excess();
         let is_whole = block.count <= excess && trimming.is_old(last_id);
         // No entry after the last id of a group is acknowledged.
         let is_read = trimming.policy != DeletionPolicy::Acknowledged
@@ -142,7 +143,8 @@ mod tests {
             group.pending.extend(pending.iter().map(|millis| (id(*millis), delivery)));
             group
         };
-        let (all, some) = (group(300, &[2, 150]), group(200, &[150]));
+        let all = group(300, &[2, 150]);
+        let some = group(200, &[150]);
         stream.set_groups(&Groups::from([(b"all".to_vec(), all), (b"some".to_vec(), some)]));
         stream
     }

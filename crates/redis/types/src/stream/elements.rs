@@ -99,8 +99,8 @@ impl<'k> PendingList<'k> {
 
     /// A suffix of this kind, in which `rest` follows the list.
     fn suffix(self, kind: u8, rest: [&[u8]; 4]) -> Vec<u8> {
-        let (length, generation) =
-            ((self.group.len() as u16).to_be_bytes(), self.generation.to_be_bytes());
+        let length = (self.group.len() as u16).to_be_bytes();
+        let generation = self.generation.to_be_bytes();
         [&[kind][..], &length, self.group, &generation, rest[0], rest[1], rest[2], rest[3]].concat()
     }
 
@@ -145,7 +145,8 @@ impl<'k> ElementKey<'k> {
                 list.suffix(PENDING, [&ordered(StreamId::MIN), &[CONSUMER], name, &[]])
             }
             ElementKey::Delivery(list, time, id) => {
-                let (zero, time) = (ordered(StreamId::MIN), (time ^ i64::MIN).to_be_bytes());
+                let zero = ordered(StreamId::MIN);
+                let time = (time ^ i64::MIN).to_be_bytes();
                 list.suffix(PENDING, [&zero, &[DELIVERY], &time, &ordered(id)])
             }
             ElementKey::Removed(list) => list.suffix(REMOVED, [&[]; 4]),
@@ -441,7 +442,8 @@ impl Stream<'static> {
         let (entries, rest) = read_u64(rest)?;
         let (blocks, rest) = read_u64(rest)?;
         let producers = if rest.is_empty() { None } else { Some(Producers::read_state(rest)?) };
-        let (entries, blocks) = (usize::try_from(entries).ok()?, usize::try_from(blocks).ok()?);
+        let entries = usize::try_from(entries).ok()?;
+        let blocks = usize::try_from(blocks).ok()?;
         *self = Stream {
             last_id,
             max_deleted_id,

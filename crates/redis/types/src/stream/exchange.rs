@@ -100,7 +100,8 @@ fn inner_group(object: rdb::Group) -> Option<(Vec<u8>, Group)> {
     }
     for pending in &object.pending {
         let consumer = group.find(&object.consumers.get(pending.consumer)?.name).ok()?;
-        let (delivered_at, deliveries) = (time(pending.delivered_at), time(pending.deliveries));
+        let delivered_at = time(pending.delivered_at);
+        let deliveries = time(pending.deliveries);
         group.pending.insert(inner(pending.id), Pending { consumer, delivered_at, deliveries });
     }
     group.import_released();

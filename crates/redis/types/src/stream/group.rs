@@ -79,7 +79,9 @@ impl Group {
     /// Adds a consumer at the place that [`find`](Group::find) returned.
     pub fn insert(&mut self, place: usize, name: &[u8], now: i64) {
         let name = name.to_vec();
-        let (active_at, not_loaded, first) = (None, 0, StreamId::MIN);
+        let active_at = None;
+        let not_loaded = 0;
+        let first = StreamId::MIN;
         self.enter(place, Consumer { name, seen_at: now, active_at, not_loaded, first });
     }
 
@@ -156,7 +158,8 @@ fn decode_group(items: &mut Items<'_>) -> Option<Group> {
             first: StreamId::MIN,
         });
     }
-    let (mut millis, mut delivered_at) = (0u64, 0i64);
+    let mut millis = 0u64;
+    let mut delivered_at = 0i64;
     for _ in 0..items.integer()? {
         millis = millis.wrapping_add_signed(items.integer()?);
         let id = StreamId::new(millis, items.integer()? as u64);
@@ -225,7 +228,8 @@ pub fn decode_alone(pack: &[u8]) -> Option<Group> {
 }
 
 fn encode_pending(pending: &BTreeMap<StreamId, Pending>) -> impl Iterator<Item = Item<'_>> {
-    let (mut millis, mut delivered_at) = (0, 0);
+    let mut millis = 0;
+    let mut delivered_at = 0;
     pending.iter().flat_map(move |(id, pending)| {
         let numbers = [
             id.millis.wrapping_sub(millis) as i64,

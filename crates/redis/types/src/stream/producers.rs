@@ -31,7 +31,8 @@ impl Message {
     /// Names a message by its fields, in any order. Redis computes the same name, so a repetition
     /// is also recognized after a move from or to it.
     pub fn of_content(producer: &[u8], fields: &[&[u8]]) -> Message {
-        let (mut sums, mut bits) = ([0u64; 2], [0u64; 2]);
+        let mut sums = [0u64; 2];
+        let mut bits = [0u64; 2];
         for pair in fields.chunks_exact(2) {
             let mut hasher = Xxh3Default::new();
             hasher.update(pair[0]);
@@ -155,7 +156,8 @@ impl Producers {
 
     fn read_settings(from: &mut &[u8]) -> Option<Box<Producers>> {
         let retention = Retention::new(read_number(from)?, read_number(from)?)?;
-        let (added, duplicates) = (read_number(from)?, read_number(from)?);
+        let added = read_number(from)?;
+        let duplicates = read_number(from)?;
         Some(Box::new(Producers { retention, added, duplicates, ..Producers::default() }))
     }
 

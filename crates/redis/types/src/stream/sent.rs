@@ -59,8 +59,9 @@ impl<'k> Sent<'k> {
     }
 
     pub fn suffix(self, by: SentBy) -> Vec<u8> {
-        let (prefix, producer, id) =
-            (by.prefix(self.epoch), sized(self.producer), ordered(self.id));
+        let prefix = by.prefix(self.epoch);
+        let producer = sized(self.producer);
+        let id = ordered(self.id);
         match by {
             SentBy::Name => [&prefix[..], &producer, self.name].concat(),
             SentBy::Producer => [&prefix[..], &producer, &id, self.name].concat(),

@@ -191,7 +191,8 @@ fn shown<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Model {
 proptest! {
     #[test]
     fn as_a_plain_list(changes in prop::collection::vec(change(), 0..200), ends: (usize, usize)) {
-        let (mut stream, mut model) = (Stream::default(), Model::new());
+        let mut stream = Stream::default();
+        let mut model = Model::new();
         let pick = |model: &Model, number: usize| {
             model.get(number % model.len().max(1)).map_or(id(3, 1), |entry| entry.0)
         };
@@ -234,7 +235,8 @@ proptest! {
             prop_assert_eq!(stream.count(), model.len());
         }
         prop_assert_eq!(shown(stream.range(StreamId::MIN, StreamId::MAX)), model.clone());
-        let (from, to) = (pick(&model, ends.0), pick(&model, ends.1));
+        let from = pick(&model, ends.0);
+        let to = pick(&model, ends.1);
         model.retain(|entry| entry.0 >= from && entry.0 <= to);
         prop_assert_eq!(shown(stream.range(from, to)), model.clone());
         model.reverse();

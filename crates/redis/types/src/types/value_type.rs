@@ -21,7 +21,8 @@ const ESCAPE: u8 = 7;
 
 /// The place in the table for each number.
 const PLACES: [Option<u8>; 256] = {
-    let (mut places, mut place) = ([None; 256], 0);
+    let mut places = [None; 256];
+    let mut place = 0;
     while place < TYPES.len() {
         let number = TYPES[place].info.number as usize;
         assert!(places[number].is_none(), "two types have the same number");

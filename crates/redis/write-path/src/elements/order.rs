@@ -248,7 +248,8 @@ impl<'s> ChangedRecords<'s> {
     /// The record with the element that has this lot, and the number of the element in it.
     pub fn with_lot(self, lot: u64) -> Option<(ChangedRecord<'s>, usize)> {
         let Collection { set, places, widest, .. } = self.collection;
-        let (place, number) = (*places.get(lot.checked_div(*widest)? as usize)?, lot % widest);
+        let place = *places.get(lot.checked_div(*widest)? as usize)?;
+        let number = lot % widest;
         let record =
             self.record(set.get(self.operation(place).key).filter(|it| it.place == place)?);
         (number < record.elements).then_some((record, number as usize))

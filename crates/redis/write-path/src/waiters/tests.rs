@@ -31,7 +31,8 @@ fn pending(name: &str) -> Awaited {
 
 /// The arrivals in the line of the next written key.
 fn serve(waiters: &mut Waiters, found: Option<ValueType>) -> Option<(String, Vec<Arrival>)> {
-    let (mut written, mut served) = (waiters.take_written()?, Vec::new());
+    let mut written = waiters.take_written()?;
+    let mut served = Vec::new();
     while let Some(waiter) = waiters.next(&mut written, found) {
         served.push(waiter.arrival);
     }
@@ -118,7 +119,8 @@ fn one_consumer_of_each_group_finds_out_that_there_is_nothing() {
 
 #[test]
 fn an_interrupted_line_continues_where_it_was_and_others_wait_for_it() {
-    let (mut waiters, list) = (Waiters::default(), Some(ValueType::List));
+    let mut waiters = Waiters::default();
+    let list = Some(ValueType::List);
     let all = ["a", "a", "b"].map(|keys| join(&mut waiters, keys, Awaited::List));
     [b"a", b"b"].iter().for_each(|key| waiters.touched(DATABASE, *key, Change::Any));
     assert!(!waiters.precede(DATABASE, Some(b"a")), "they run before the next command anyway");

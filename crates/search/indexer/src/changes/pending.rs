@@ -118,7 +118,8 @@ impl Pending {
 
     pub fn add(&mut self, key: Key) {
         let bytes = key.len() + OVERHEAD;
-        let (own, all) = (self.bytes + bytes, self.total.load(Relaxed) + bytes);
+        let own = self.bytes + bytes;
+        let all = self.total.load(Relaxed) + bytes;
         self.has_gap |= own > MAX_BYTES || own > GUARANTEED && all > MAX_OF_ALL;
         if !self.has_gap && self.keys.insert(key) {
             self.bytes += bytes;

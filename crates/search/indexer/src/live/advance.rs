@@ -29,7 +29,8 @@ impl LiveIndex {
         supervisor: &dyn Supervisor<'m>,
         most: usize,
     ) -> Result<Option<Moment<'m>>> {
-        let (keyspace, limit) = (supervisor.keyspace(), supervisor.memory_limit());
+        let keyspace = supervisor.keyspace();
+        let limit = supervisor.memory_limit();
         if matches!(state.phase, Phase::TooLarge(exceeded) if exceeded == limit) {
             return Err(IndexerError::TooLarge { limit });
         }
@@ -169,7 +170,8 @@ impl LiveIndex {
         (key, names): (&[u8], &[&[u8]]),
         limit: usize,
     ) -> Result<()> {
-        let (memory, source) = (self.usage.begin_key(limit), self.schema.source);
+        let memory = self.usage.begin_key(limit);
+        let source = self.schema.source;
         let read =
             || moment.document(key, source, Wanted::Fields(names), &mut memory.admit_copies());
         if !moment.uncommitted.is_empty() {
@@ -195,7 +197,8 @@ impl LiveIndex {
     fn note_failed(&self, state: &mut State, key: &[u8], exceeded: Option<usize>) {
         let logged = &mut state.logged[usize::from(exceeded.is_some())];
         let is_new = logged.len() < MAX_LOGGED && logged.insert(xxh3_64(key));
-        let (index, key) = (self.name.escape_ascii(), key[..key.len().min(128)].escape_ascii());
+        let index = self.name.escape_ascii();
+        let key = key[..key.len().min(128)].escape_ascii();
         if let Some(limit) = exceeded {
             // The setting may have risen since an earlier key was refused.
             let lowest = &mut self.inbox.lock().exceeded_key_limit;

@@ -156,7 +156,8 @@ impl LiveIndex {
     }
 
     pub fn status(&self) -> Status {
-        let (memory, percent) = (self.usage.memory(), self.percent.load(Ordering::Relaxed));
+        let memory = self.usage.memory();
+        let percent = self.percent.load(Ordering::Relaxed);
         let is_too_large = self.is_too_large.load(Ordering::Relaxed);
         let has_failed = self.has_failed.load(Ordering::Relaxed);
         let pending = self.inbox.lock().len();

@@ -50,7 +50,8 @@ impl Recovery {
         read: impl Fn() -> Result<Option<Stored>>,
         memory: &dyn Memory,
     ) -> Result<Outcome> {
-        let (key_name, name) = (key.escape_ascii(), name.escape_ascii());
+        let key_name = key.escape_ascii();
+        let name = name.escape_ascii();
         let mut stored = read()?;
         let mut has_failed = false;
         if let Some(document) = stored.as_mut().filter(|_| self.tries_first) {

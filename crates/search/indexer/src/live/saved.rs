@@ -49,7 +49,8 @@ impl LiveIndex {
     pub(crate) fn capture(&self) -> Captured {
         let Some(state) = self.state.try_read_for(SAVE_TIMEOUT) else { return Captured::NotNow };
         let pending = self.inbox.lock();
-        let (has_gap, keyspace) = (pending.has_gap, pending.keyspace.0.into());
+        let has_gap = pending.has_gap;
+        let keyspace = pending.keyspace.0.into();
         let exceeded_key_limit = pending.exceeded_key_limit.map(|limit| limit as u64);
         drop(pending);
         if has_gap || state.recovery.may_exclude_keys() || state.index.corruption().is_some() {
@@ -63,7 +64,8 @@ impl LiveIndex {
         let mut unread = self.inbox.scan().clone();
         unread.add(buffered);
         unread.add(self.inbox.copy());
-        let (name, words) = (self.name.clone(), self.words.args().iter().map(Vec::from).collect());
+        let name = self.name.clone();
+        let words = self.words.args().iter().map(Vec::from).collect();
         let saved = SavedLiveIndex { name, words, keyspace, index, unread, exceeded_key_limit };
         Captured::Saved(saved.into(), state.index.segments().to_vec())
     }

@@ -78,7 +78,8 @@ impl LiveIndex {
         supervisor: &dyn Supervisor<'_>,
     ) -> Result<()> {
         if self.is_flush_due(state, supervisor) {
-            let (name, freed) = (self.name.escape_ascii(), state.index.buffer_memory());
+            let name = self.name.escape_ascii();
+            let freed = state.index.buffer_memory();
             contain(format_args!("flush of {name}"), || self.storage.flush(&mut state.index))??;
             state.activity.last_flush = clock::monotonic();
             if freed > MUCH && state.activity.is_idle() {

@@ -67,7 +67,8 @@ impl CheckedFile {
     pub fn read(&self, range: Range<usize>) -> Result<&[u8]> {
         let bytes =
             self.blocks.get(range.clone()).ok_or_else(|| self.fail("a read past the end"))?;
-        let (mut next, end) = (range.start / BLOCK, range.end.div_ceil(BLOCK));
+        let mut next = range.start / BLOCK;
+        let end = range.end.div_ceil(BLOCK);
         while next < end {
             match (self.checked[next / 64].load(Relaxed) >> (next % 64)).trailing_ones() {
                 0 => self.check(next..end.min(next + READ_AHEAD))?,

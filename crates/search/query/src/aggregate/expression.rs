@@ -62,7 +62,8 @@ impl Expression {
 
     /// Fails if the evaluation for a row would read too much.
     pub fn check_input(&self, row: &Row, memory: &dyn Memory) -> Result<()> {
-        let (mut parts, mut bytes) = (0, 0);
+        let mut parts = 0;
+        let mut bytes = 0;
         self.each_part(&mut |part| {
             parts += 1;
             if let (Expression::Property(name), ..=MAX_INPUT) = (part, bytes) {
@@ -172,7 +173,8 @@ impl<'t> Parser<'t> {
 
     fn level(&mut self, level: usize) -> Result<Expression> {
         let Some(signs) = LEVELS.get(level) else { return self.power() };
-        let (first, mut others) = (self.level(level + 1)?, Vec::new());
+        let first = self.level(level + 1)?;
+        let mut others = Vec::new();
         while let Some(sign) = signs.iter().find(|sign| self.take(sign)) {
             others.push((*sign, self.level(level + 1)?));
         }

@@ -74,7 +74,8 @@ impl Function {
     }
 
     pub fn call(self, arguments: &[Expression], row: &Row, memory: &dyn Memory) -> Result<Value> {
-        let (mut values, mut bytes) = (Vec::new(), 0);
+        let mut values = Vec::new();
+        let mut bytes = 0;
         for argument in arguments {
             let value = argument.value(row, memory)?;
             bytes += value.memory();
@@ -93,7 +94,8 @@ fn math(arguments: Arguments<'_>, function: fn(f64) -> f64) -> Option<Value> {
 
 /// The number of occurrences.
 fn contains(arguments: Arguments<'_>) -> Option<Value> {
-    let (text, part) = (arguments[0].text()?, arguments[1].text()?);
+    let text = arguments[0].text()?;
+    let part = arguments[1].text()?;
     let count = String::from_utf8_lossy(&text).matches(&*String::from_utf8_lossy(&part)).count();
     Some(Value::Number(count as f64))
 }
@@ -111,8 +113,10 @@ fn substring(arguments: Arguments<'_>) -> Option<Value> {
 
 /// Replaces each `%s` by the next argument.
 fn format(arguments: Arguments<'_>) -> Option<Value> {
-    let (pattern, mut values) = (arguments[0].text()?, arguments[1..].iter());
-    let (mut text, mut bytes) = (Vec::new(), pattern.iter());
+    let pattern = arguments[0].text()?;
+    let mut values = arguments[1..].iter();
+    let mut text = Vec::new();
+    let mut bytes = pattern.iter();
     while let Some(byte) = bytes.next() {
         match (byte, if *byte == b'%' { bytes.next() } else { None }) {
             (b'%', Some(b's')) => {
@@ -134,7 +138,9 @@ fn split(arguments: Arguments<'_>) -> Option<Value> {
         bytes.iter().for_each(|byte| set[usize::from(*byte)] = true);
         Some(move |byte: &u8| set[usize::from(*byte)])
     };
-    let (text, is_separator, is_stripped) = (arguments[0].text()?, set(1, b",")?, set(2, b" ")?);
+    let text = arguments[0].text()?;
+    let is_separator = set(1, b",")?;
+    let is_stripped = set(2, b" ")?;
     let parts = text.split(is_separator).filter_map(|part| {
         let first = part.iter().position(|byte| !is_stripped(byte))?;
         let last = part.iter().rposition(|byte| !is_stripped(byte))?;

@@ -27,8 +27,10 @@ pub(super) fn format(arguments: Arguments<'_>) -> Option<Value> {
 }
 
 pub(super) fn parse(arguments: Arguments<'_>) -> Option<Value> {
-    let (text, pattern) = (arguments[0].text()?, arguments[1].text()?);
-    let (text, pattern) = (str::from_utf8(&text).ok()?, str::from_utf8(&pattern).ok()?);
+    let text = arguments[0].text()?;
+    let pattern = arguments[1].text()?;
+    let text = str::from_utf8(&text).ok()?;
+    let pattern = str::from_utf8(&pattern).ok()?;
     let midnight = |_| NaiveDate::parse_from_str(text, pattern).map(NaiveDateTime::from);
     NaiveDateTime::parse_from_str(text, pattern).or_else(midnight).ok().map(seconds)
 }

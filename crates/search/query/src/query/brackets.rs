@@ -32,7 +32,8 @@ pub(super) fn parse(
         return Ok(field.map_or(Node::NOTHING, |field| Node::Range(field, (low, high))));
     }
     let (Included(longitude), Included(latitude)) = (low, high) else { return Err(input.error()) };
-    let (radius, unit) = (input.parsed(parse_number)?, input.argument()?);
+    let radius = input.parsed(parse_number)?;
+    let unit = input.argument()?;
     input.expect("]")?;
     circle(parser.expect_kind(field, "GEO", offset)?, [longitude, latitude, radius], unit)
 }

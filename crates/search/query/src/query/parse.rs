@@ -158,7 +158,8 @@ impl Parser<'_> {
 
     /// In dialect 1, plain words next to each other are one part. Only the first two can be numbers.
     fn plain_words(&mut self, scope: &Scope) -> Parsed {
-        let (proximity, count) = (self.options.proximity, Cell::new(0));
+        let proximity = self.options.proximity;
+        let count = Cell::new(0);
         let is_more = |parser: &mut Self| match (parser.start(), count.replace(count.get() + 1)) {
             (Start::Word, _) | (Start::Number, 0) => true,
             (Start::Number | Start::Pattern | Start::Other, _) => false,
@@ -253,7 +254,8 @@ impl Parser<'_> {
 
     /// Parses the name of a field. In dialect 1, one that the schema lacks matches nothing.
     fn field(&mut self) -> Result<Option<FieldNumber>> {
-        let (offset, name) = (self.input.at.saturating_sub(1), self.input.word());
+        let offset = self.input.at.saturating_sub(1);
+        let name = self.input.word();
         match self.schema.find(&name) {
             None if name.is_empty() => Err(self.input.error()),
             None if !self.is_first_dialect() => {

@@ -81,7 +81,8 @@ impl<'a> Scanner<'a> {
 
     /// The text up to the closing quote, with its backslashes.
     pub fn until_quote(&mut self, quote: u8) -> Result<&'a [u8]> {
-        let (rest, mut length) = (self.rest(), 0);
+        let rest = self.rest();
+        let mut length = 0;
         while *rest.get(length).ok_or_else(|| self.error())? != quote {
             length += if rest[length] == b'\\' { 2 } else { 1 };
         }

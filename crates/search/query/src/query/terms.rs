@@ -144,7 +144,8 @@ fn phrase(parser: &mut Parser<'_>, scope: &Scope, text: &[u8]) -> Parsed {
         return Ok(Some(term(Vec::new())));
     }
     let parameter = text.strip_prefix(b"$").and_then(|it| parser.input.parameter_named(it).ok());
-    let (text, mut nodes) = (parameter.unwrap_or(text), Vec::new());
+    let text = parameter.unwrap_or(text);
+    let mut nodes = Vec::new();
     parser.count_term(text.len())?;
     for word in text::words(text, parser.options.language) {
         parser.count_term(0)?;
@@ -259,7 +260,8 @@ fn wildcard(parser: &mut Parser<'_>) -> Result<Option<Vec<u8>>> {
     let text = text.strip_prefix(b"$").map_or(Ok(text), |it| parser.input.parameter_named(it))?;
     limit(text.len(), LONGEST_PATTERN, "bytes in a pattern")?;
     parser.count_term(text.len())?;
-    let (mut glob, mut bytes) = (Vec::new(), text.iter().copied());
+    let mut glob = Vec::new();
+    let mut bytes = text.iter().copied();
     while let Some(byte) = bytes.next() {
         match byte {
             b'\\' => glob.extend([byte, bytes.next().unwrap_or(byte)]),

@@ -15,7 +15,8 @@ pub(super) fn nearest(parser: &mut Parser<'_>) -> Result<Nearest> {
     let count = parser.input.parsed(parse)?;
     limit(count, MAX_RESULTS, "results")?;
     parser.input.expect("@")?;
-    let (offset, field) = (parser.input.at - 1, parser.known_field()?);
+    let offset = parser.input.at - 1;
+    let field = parser.known_field()?;
     let mut to = similarity(parser, Some(field), offset)?;
     let mut name = [b"__", &*parser.schema.fields[field].name, b"_score"].concat();
     let mut options = Vec::new();
@@ -49,7 +50,8 @@ pub(super) fn range(
     if radius < 0.0 {
         return Err(invalid("Error parsing vector similarity query: negative radius"));
     }
-    let (mut to, mut name) = (Similarity { radius, ..similarity(parser, field, offset)? }, None);
+    let mut to = Similarity { radius, ..similarity(parser, field, offset)? };
+    let mut name = None;
     parser.input.expect("]")?;
     for (option, value) in parser.input.attributes()? {
         match option.as_str() {
@@ -86,7 +88,8 @@ fn similarity(
     let vector = kind
         .decode(bytes)
         .map_err(|why| invalid(format!("Error parsing vector similarity query: query {why}")))?;
-    let (effort, epsilon) = (kind.effort, kind.epsilon);
+    let effort = kind.effort;
+    let epsilon = kind.epsilon;
     Ok(Similarity { field, vector, radius: f32::INFINITY, effort, epsilon })
 }
 

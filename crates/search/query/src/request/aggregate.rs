@@ -32,10 +32,14 @@ impl Request {
         defaults: Defaults,
         memory: &dyn Memory,
     ) -> Result<Request> {
-        let (mut words, mut common) = (Words(args), Common::new(schema, defaults, Scorer::TfIdf));
+        let mut words = Words(args);
+        let mut common = Common::new(schema, defaults, Scorer::TfIdf);
         let text = words.value("the query")?;
-        let (mut steps, mut loaded, mut cursor) = (Vec::new(), Vec::new(), None);
-        let (mut shows_all_fields, mut adds_scores) = (false, false);
+        let mut steps = Vec::new();
+        let mut loaded = Vec::new();
+        let mut cursor = None;
+        let mut shows_all_fields = false;
+        let mut adds_scores = false;
         while let Some(option) = words.keyword() {
             memory.spend(PARSING_COST)?;
             match option.as_str() {
@@ -120,7 +124,8 @@ fn sort_key(schema: &Schema, name: &[u8]) -> Option<Origin> {
 /// If a step needs one that an earlier `GROUPBY` has dropped.
 fn undefined<'s>(steps: &'s [Step], outputs: &[(Vec<u8>, Origin)]) -> Result<Vec<&'s [u8]>> {
     let mut known: HashSet<&[u8]> = outputs.iter().map(|(name, _)| &**name).collect();
-    let (mut undefined, mut is_grouped) = (Vec::new(), false);
+    let mut undefined = Vec::new();
+    let mut is_grouped = false;
     for step in steps {
         for name in step.inputs() {
             match known.insert(name) {
@@ -151,7 +156,8 @@ fn parse_step(option: &str, words: &mut Words<'_>, steps: &mut Vec<Step>) -> Res
         }
         "FILTER" => Step::Filter(Expression::parse(words.value(option)?)?),
         "GROUPBY" => {
-            let (names, mut reducers) = (words.list(option)?.0, Vec::new());
+            let names = words.list(option)?.0;
+            let mut reducers = Vec::new();
             limit(names.len(), MAX_OUTPUTS, "fields")?;
             while words.take("REDUCE") {
                 reducers.push(Reducer::parse(words)?);
@@ -162,7 +168,8 @@ fn parse_step(option: &str, words: &mut Words<'_>, steps: &mut Vec<Step>) -> Res
             Step::Group(keys.collect::<Result<_>>()?, reducers)
         }
         "SORTBY" => {
-            let (mut list, mut keys) = (words.list(option)?, Vec::new());
+            let mut list = words.list(option)?;
+            let mut keys = Vec::new();
             while let Some(name) = list.next() {
                 keys.push((property(name), direction(&mut list)));
                 limit(keys.len(), MAX_SORT_KEYS, "fields of SORTBY")?;

@@ -23,7 +23,8 @@ pub(super) struct Common<'a> {
 
 impl<'a> Common<'a> {
     pub fn new(schema: &Schema, defaults: Defaults, scorer: Scorer) -> Common<'a> {
-        let (dialect, language) = (defaults.dialect, schema.language);
+        let dialect = defaults.dialect;
+        let language = schema.language;
         let Expansion { min_prefix, max_terms } = defaults.expansion;
         let query = QueryOptions { dialect, min_prefix, language, ..QueryOptions::default() };
         Common { query, scorer, timeout: defaults.timeout, max_terms }
@@ -87,7 +88,8 @@ impl<'a> Common<'a> {
 
 /// Parses the arguments of `LIMIT`.
 pub(super) fn window(words: &mut Words<'_>) -> Result<Range<usize>> {
-    let (offset, count): (usize, usize) = (words.number("LIMIT")?, words.number("LIMIT")?);
+    let offset: usize = words.number("LIMIT")?;
+    let count: usize = words.number("LIMIT")?;
     if count == 0 && offset > 0 {
         return Err(invalid("The `offset` of the LIMIT must be 0 when `num` is 0"));
     }
@@ -96,7 +98,8 @@ pub(super) fn window(words: &mut Words<'_>) -> Result<Range<usize>> {
 
 /// Parses `count name [AS alias] …`. Returns each name with the one that the row gives it.
 pub(super) fn named<'a>(words: &mut Words<'a>, option: &str) -> Result<Vec<(&'a [u8], &'a [u8])>> {
-    let (mut list, mut names) = (words.list(option)?, Vec::new());
+    let mut list = words.list(option)?;
+    let mut names = Vec::new();
     while let Some(name) = list.next() {
         let name = if option == "LOAD" { name.strip_prefix(b"@").unwrap_or(name) } else { name };
         let alias = if list.take("AS") { list.value("AS")? } else { name };

@@ -25,9 +25,13 @@ impl Request {
         defaults: Defaults,
         memory: &dyn Memory,
     ) -> Result<Request> {
-        let (mut words, mut common) = (Words(args), Common::new(schema, defaults, Scorer::Bm25));
+        let mut words = Words(args);
+        let mut common = Common::new(schema, defaults, Scorer::Bm25);
         let text = words.value("the query")?;
-        let (mut returned, mut sort, mut keys, mut filters) = (None, None, None, Vec::new());
+        let mut returned = None;
+        let mut sort = None;
+        let mut keys = None;
+        let mut filters = Vec::new();
         let mut listing = Listing {
             window: 0..defaults.max_search_results.min(10),
             sort: None,

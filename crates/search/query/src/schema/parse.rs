@@ -33,7 +33,9 @@ impl Schema {
             fields: Vec::new(),
         };
         // They are paths if `ON JSON` follows.
-        let (mut language_field, mut score_field, mut payload_field) = (None, None, None);
+        let mut language_field = None;
+        let mut score_field = None;
+        let mut payload_field = None;
         loop {
             let option = words.keyword().ok_or_else(|| invalid("No schema found"))?;
             match option.as_str() {

@@ -62,8 +62,11 @@ impl VectorField {
             _ => return Err(bad("vector similarity algorithm", "Unknown argument")),
         };
         let mut options = words.list("vector similarity number of parameters")?;
-        let (mut number_type, mut dimensions, mut metric) = (None, None, None);
-        let (mut effort, mut epsilon) = (None, 0.01);
+        let mut number_type = None;
+        let mut dimensions = None;
+        let mut metric = None;
+        let mut effort = None;
+        let mut epsilon = 0.01;
         while let Some(option) = options.keyword() {
             let unknown = || bad(&option, "Unknown argument");
             match (option.as_str(), &mut graph) {
@@ -105,7 +108,8 @@ impl VectorField {
 
     /// The numbers in these bytes, or why they are no vector of this field.
     pub fn decode(&self, bytes: &[u8]) -> std::result::Result<Vec<f32>, String> {
-        let (length, expected) = (bytes.len(), self.shape.dimensions * self.number_type.bytes);
+        let length = bytes.len();
+        let expected = self.shape.dimensions * self.number_type.bytes;
         if length != expected {
             return Err(format!(
                 "vector blob size ({length}) does not match index's expected size ({expected})."
@@ -115,7 +119,8 @@ impl VectorField {
     }
 
     pub fn check(&self, vector: Vec<f32>) -> std::result::Result<Vec<f32>, String> {
-        let (length, expected) = (vector.len(), self.shape.dimensions);
+        let length = vector.len();
+        let expected = self.shape.dimensions;
         if length != expected {
             return Err(format!("vector has {length} numbers instead of {expected}"));
         }

@@ -14,7 +14,8 @@ impl Index {
         if !self.may_have_expired(now) {
             return Ok(Vec::new());
         }
-        let (mut expired, mut first) = (Vec::new(), u64::MAX);
+        let mut expired = Vec::new();
+        let mut first = u64::MAX;
         for layer in self.layers.all() {
             let mut terms =
                 layer.terms_from(&Space::DEADLINES.term(&self.first_deadline.to_be_bytes()))?;

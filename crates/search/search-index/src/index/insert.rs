@@ -210,7 +210,8 @@ impl FieldWriter<'_> {
         (number, field): (FieldNumber, &Field),
         texts: &[TermList],
     ) -> Result<()> {
-        let (has_stems, start) = (field.has_stems(), self.position);
+        let has_stems = field.has_stems();
+        let start = self.position;
         let language = if has_stems { self.language.number() } else { 0 };
         let [words, forms] =
             [TermKind::Word, TermKind::Form].map(|it| Space::of(it, number).in_language(language));

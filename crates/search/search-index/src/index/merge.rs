@@ -70,7 +70,8 @@ impl Index {
         to: Destination<'_>,
         most_bytes: usize,
     ) -> Option<PlannedMerge> {
-        let (segments, in_memory) = (self.segments(), |it: &Arc<Segment>| it.name().is_none());
+        let segments = self.segments();
+        let in_memory = |it: &Arc<Segment>| it.name().is_none();
         let sizes = segments.iter().zip(self.layers.all()).map(|(segment, layer)| {
             let is_movable = in_memory(segment) || matches!(to, Destination::Folder(_));
             let current = self.current.range_cardinality(layer.documents());
@@ -130,7 +131,8 @@ fn moves(
     documents: impl Iterator<Item = u32>,
     dropped: &RoaringBitmap,
 ) -> impl Iterator<Item = (u32, u32)> {
-    let (mut gaps, mut passed) = (dropped.iter().peekable(), 0);
+    let mut gaps = dropped.iter().peekable();
+    let mut passed = 0;
     documents.map(move |old| {
         while gaps.next_if(|gap| *gap < old).is_some() {
             passed += 1;

@@ -47,7 +47,8 @@ pub(super) fn choose(sizes: &[Option<Size>], effort: Effort) -> Option<Range<usi
     };
     let mut best = 0..0;
     for start in 0..sizes.len() {
-        let (mut sum, mut largest) = (0.0, 0.0);
+        let mut sum = 0.0;
+        let mut largest = 0.0;
         for (count, size) in (1..=MAX_MERGED).zip(sizes[start..].iter().map_while(|it| *it)) {
             (sum, largest) = (sum + size.fill, size.fill.max(largest));
             if sum <= 1.0 && largest <= sum * largest_share && count >= fewest.max(best.len()) {
@@ -65,7 +66,8 @@ mod tests {
 
     #[test]
     fn steady_flushes_leave_few_segments_and_rewrite_each_document_a_few_times() {
-        let (mut sizes, mut rewritten) = (Vec::new(), 0.0);
+        let mut sizes = Vec::new();
+        let mut rewritten = 0.0;
         for _ in 0..1000 {
             sizes.push(Some(Size { current: 1.0, fill: 0.003 }));
             while let Some(places) = choose(&sizes, Effort::Busy) {

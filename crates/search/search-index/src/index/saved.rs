@@ -33,8 +33,9 @@ impl Index {
         let Some(segments) = names.collect::<Option<_>>().filter(|_| self.is_savable) else {
             return Ok(None);
         };
-        let (buffered, mut summary, mut sets) =
-            (self.layers.buffer().documents(), self.summary.clone(), Vec::new());
+        let buffered = self.layers.buffer().documents();
+        let mut summary = self.summary.clone();
+        let mut sets = Vec::new();
         for document in self.indexed.range(buffered.clone()) {
             let entry = self.entry(document)?;
             summary.length -= f64::from(entry.length);
@@ -56,7 +57,8 @@ impl Index {
         let segments = saved.segments.iter().map(|name| Segment::open(folder, SegmentName(*name)));
         self.layers
             .replace_segments(0..0, segments.collect::<aryavarth_postings::Result<Vec<_>>>()?);
-        let (mut sets, end) = (&saved.sets[..], self.layers.buffer().documents().start);
+        let mut sets = &saved.sets[..];
+        let end = self.layers.buffer().documents().start;
         for set in [&mut self.current, &mut self.indexed, &mut self.failed] {
             let read = RoaringBitmap::deserialize_from(&mut sets).ok();
             *set =

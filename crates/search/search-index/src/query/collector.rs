@@ -32,7 +32,8 @@ impl Collector {
             return Ok(postings.each(|document| self.few.push(document))?);
         }
         self.bits.resize(self.range.len().div_ceil(8), 0);
-        let (bits, start) = (&mut self.bits[..], self.range.start);
+        let bits = &mut self.bits[..];
+        let start = self.range.start;
         Ok(postings
             .each(|document| bits[(document - start) as usize / 8] |= 1 << (document % 8))?)
     }

@@ -43,7 +43,8 @@ impl Index {
         let languages = if has_stems { self.summary().languages } else { 1 };
         (0..32).filter(move |it| languages >> it & 1 == 1).flat_map(move |language| {
             let space = |kind| Space::of(kind, field).in_language(language);
-            let (words, forms) = (space(TermKind::Word), has_stems.then(|| space(TermKind::Form)));
+            let words = space(TermKind::Word);
+            let forms = has_stems.then(|| space(TermKind::Form));
             self.layers().all().enumerate().map(move |(place, layer)| Vocabulary {
                 layer,
                 place,
@@ -63,7 +64,8 @@ impl Index {
         if !matches!(self.schema().fields[field].kind, FieldKind::Tag { .. }) {
             return Err(invalid("Not a tag field").into());
         }
-        let (among, mut tags) = (self.restrict(self.indexed().clone(), part)?, BTreeSet::new());
+        let among = self.restrict(self.indexed().clone(), part)?;
+        let mut tags = BTreeSet::new();
         for vocabulary in self.vocabularies(field, host) {
             vocabulary.each_with_prefix(b"", &mut |tag, postings| {
                 if !tags.contains(tag) && has_any(&postings, &among, host)? {

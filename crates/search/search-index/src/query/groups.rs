@@ -76,11 +76,14 @@ impl<'r> Grouping<'r> {
         pipeline: &mut Pipeline<'_>,
     ) -> Result<()> {
         let Reader { index, host, .. } = reader;
-        let (mut places, mut groups, mut key) = (HashMap::new(), Vec::new(), Vec::new());
+        let mut places = HashMap::new();
+        let mut groups = Vec::new();
+        let mut key = Vec::new();
         let fields = self.inputs.iter().map(|it| (it.name.to_vec(), Value::Null)).collect();
         let mut row = Row { fields, ..Row::default() };
         for (layer, batch) in index.layers().batches(documents) {
-            let (keys, inputs) = (open(&self.keys, layer)?, open(&self.inputs, layer)?);
+            let keys = open(&self.keys, layer)?;
+            let inputs = open(&self.inputs, layer)?;
             let entries = layer.column(ENTRIES)?;
             for document in batch {
                 let value = |(field, column): &(&Field, Column<'_>)| {

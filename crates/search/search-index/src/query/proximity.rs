@@ -36,7 +36,8 @@ impl Reader<'_> {
             };
             for documents in batch.chunk_by(has_room) {
                 let found = sequence.iter().map(|part| self.positions(part, documents));
-                let (found, mut lists) = (found.collect::<Result<Vec<_>>>()?, Vec::new());
+                let found = found.collect::<Result<Vec<_>>>()?;
+                let mut lists = Vec::new();
                 // The positions at which a phrase can begin, modulo 64. Most documents have none.
                 let mut starts = vec![u64::MAX; documents.len()];
                 for (distance, part) in (0..).zip(&found).filter(|_| proximity == Proximity::PHRASE)

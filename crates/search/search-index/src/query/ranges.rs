@@ -77,7 +77,8 @@ impl Reader<'_> {
                 continue;
             }
             let narrowed = self.by_terms(layer, field, range, count)?.map(|it| it & among);
-            let (column, mut bytes) = (layer.column(columns::values(field))?, 0);
+            let column = layer.column(columns::values(field))?;
+            let mut bytes = 0;
             let mut candidates =
                 narrowed.as_ref().unwrap_or(among).range(layer.documents()).peekable();
             while candidates.peek().is_some() {
@@ -102,11 +103,13 @@ impl Reader<'_> {
     ) -> Result<Option<RoaringBitmap>> {
         let space = Space::of(TermKind::Number, field);
         let [first, last] = [range.start(), range.end()].map(|it| space.term(&it.to_be_bytes()));
-        let (most, mut left) = (candidates / VALUES_OF_TERM, candidates);
+        let most = candidates / VALUES_OF_TERM;
+        let mut left = candidates;
         if most == 0 || layer.count_between(&first, &last, most)? == most {
             return Ok(None);
         }
-        let (mut terms, mut found) = (layer.terms_from(&first)?, Collector::new(layer));
+        let mut terms = layer.terms_from(&first)?;
+        let mut found = Collector::new(layer);
         while let Some((term, postings)) = terms.next_with(&space.0)
             && range.contains(&integer_of(term))
         {

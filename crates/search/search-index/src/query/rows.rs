@@ -68,7 +68,8 @@ impl Index {
             distances.extend(nearest::nearest(reader, &it.to, it.count, &matches.documents)?);
             matches.documents = distances.keys().collect();
         }
-        let (total, scores) = (matches.documents.len(), Scores::new(reader, request.scorer));
+        let total = matches.documents.len();
+        let scores = Scores::new(reader, request.scorer);
         let run = Run { reader, request, matches, scores, distances };
         match &request.kind {
             Kind::Search(listing) => Ok(Found { total, rows: run.list(listing)? }),
@@ -157,7 +158,8 @@ impl<'r> Run<'r> {
             sort(ranked, weight, self.reader.host, &|one, other| listing.compare(&one.1, &other.1))
                 .map(|()| ranked.truncate(window.end))
         };
-        let (mut ranked, mut worst_kept) = (Vec::new(), None::<Rank>);
+        let mut ranked = Vec::new();
+        let mut worst_kept = None::<Rank>;
         let origin = listing.sort.as_ref().map(|(origin, _)| origin);
         let column = match origin {
             Some(&Origin::Column(field)) => {
@@ -185,7 +187,8 @@ impl<'r> Run<'r> {
             Ok(())
         })?;
         keep_best(&mut ranked)?;
-        let (mut rows, names) = (Vec::new(), self.request.needed_fields());
+        let mut rows = Vec::new();
+        let names = self.request.needed_fields();
         ranked.drain(..window.start.min(ranked.len()));
         let documents: Vec<u32> = ranked.iter().map(|(document, _)| *document).collect();
         let wanted = self.wanted(&names);
@@ -199,8 +202,8 @@ impl<'r> Run<'r> {
 
     fn aggregate(&self, aggregation: &Aggregation) -> Result<Found> {
         let Reader { host, part, .. } = self.reader;
-        let (is_whole, has_nearest) =
-            (matches!(part, Part::Whole), self.request.query.nearest.is_some());
+        let is_whole = matches!(part, Part::Whole);
+        let has_nearest = self.request.query.nearest.is_some();
         let mut pipeline = Pipeline::new(if is_whole { &aggregation.steps } else { &[] }, host);
         if is_whole
             && !has_nearest
@@ -318,7 +321,8 @@ impl<'r> Run<'r> {
         origin: &Origin,
         opened: Option<&Opened<'_>>,
     ) -> Result<Option<Value>> {
-        let (index, schema) = (self.reader.index, &self.request.schema);
+        let index = self.reader.index;
+        let schema = &self.request.schema;
         Ok(match origin {
             Origin::Key => Some(Value::Text(index.key(document)?.to_vec())),
             Origin::Score => Some(Value::Number(rank.score)),

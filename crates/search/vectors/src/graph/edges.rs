@@ -23,7 +23,8 @@ pub(super) struct Edges {
 
 impl Edges {
     pub fn new(max_degree: usize) -> Edges {
-        let (lists, incoming) = (Rows::new(1 + max_degree), Rows::new(1));
+        let lists = Rows::new(1 + max_degree);
+        let incoming = Rows::new(1);
         Edges { lists, incoming, max_degree, weak: Mutex::default() }
     }
 

@@ -42,7 +42,8 @@ impl Graph {
     pub fn new(coder: Coder, options: GraphOptions) -> Graph {
         // HNSW allows 2 * M edges. Here a list grows to a little more, and is pruned to less.
         let m = options.m.clamp(8, 64);
-        let (pruned_degree, max_degree) = (2 * m - m / 2, 2 * m + m / 4);
+        let pruned_degree = 2 * m - m / 2;
+        let max_degree = 2 * m + m / 4;
         // A longer list costs time in proportion, and adds little recall.
         let list = (options.ef_construction / 3).clamp(max_degree.max(32), 400);
         let kind = PruneKind::TriangleInequality;
@@ -132,7 +133,8 @@ impl Graph {
             targets.iter().for_each(|target| incoming[target as usize] += 1);
         }
         for node in 0..store.nodes.slots() {
-            let (state, incoming) = (store.states[node], incoming[node as usize]);
+            let state = store.states[node];
+            let incoming = incoming[node as usize];
             assert_eq!(store.edges.incoming(node), incoming);
             assert_eq!(self.passable.contains(node), store.is_passable(node));
             assert_eq!(self.unlinked.contains(node), state == State::Unlinked);

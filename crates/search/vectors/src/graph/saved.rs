@@ -24,7 +24,8 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 
 impl Graph {
     pub fn save(&self, output: &mut dyn Write) -> io::Result<()> {
-        let (store, mut count) = (self.store(), 0u32);
+        let store = self.store();
+        let mut count = 0u32;
         // The saved nodes are numbered without gaps.
         let numbers: Vec<Option<u32>> = (0..store.nodes.slots())
             .map(|node| {

@@ -32,7 +32,8 @@ impl Graph {
         &self,
         shortlist: &Shortlist<'_>,
     ) -> Result<Option<Vec<Neighbor<u32>>>, VectorError> {
-        let (probe, passable) = (shortlist.probe, self.passable.len());
+        let probe = shortlist.probe;
+        let passable = self.passable.len();
         let holes = self.sweep.as_ref().map_or(0, |sweep| sweep.holes);
         let linked = passable - self.removed.len();
         if linked == 0 || holes * HOLE_RATIO > passable || self.claims.is_some() {
@@ -59,7 +60,8 @@ impl Graph {
         while length <= longest {
             let Ok(knn) = Knn::new(length, None) else { break };
             let mut found = Vec::with_capacity(length);
-            let (query, context) = (shortlist.query, &DefaultContext);
+            let query = shortlist.query;
+            let context = &DefaultContext;
             let search =
                 self.library.search_with(knn, &Strategy, CopyIds, context, query, &mut found);
             let outcome = run(search, probe.is_cancelled).ok_or(VectorError::Cancelled)?;
@@ -97,7 +99,8 @@ impl Graph {
         let bounds = shortlist.query.coarse_bounds(self.nodes().code(*kth.id()));
         let dimensions = self.nodes().coder.dimensions as f32;
         let error = (bounds.at_most - bounds.at_least) / dimensions.sqrt();
-        let (middle, last) = (found[found.len() / 2].distance(), found[found.len() - 1].distance());
+        let middle = found[found.len() / 2].distance();
+        let last = found[found.len() - 1].distance();
         middle < last && last - kth.distance() > error
     }
 }

@@ -13,7 +13,8 @@ impl Client {
     pub fn line(&self, commands: CommandList) -> String {
         let names = self.names().clone();
         let count = |number: &std::sync::atomic::AtomicUsize| number.load(Ordering::Relaxed);
-        let (input, output) = (count(&self.input), count(&self.output));
+        let input = count(&self.input);
+        let output = count(&self.output);
         let memory = count(&self.memory) + size_of::<Client>();
         let [channels, patterns, shard_channels] = self.subscriptions.each_ref().map(count);
         let mut line = String::with_capacity(320);

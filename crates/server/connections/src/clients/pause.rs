@@ -63,7 +63,8 @@ impl Pause {
 
     #[cold]
     fn end_for(&self, may_write: impl FnOnce() -> bool) -> Option<Duration> {
-        let (all, writes) = (self.all.load(Ordering::Relaxed), self.writes.load(Ordering::Relaxed));
+        let all = self.all.load(Ordering::Relaxed);
+        let writes = self.writes.load(Ordering::Relaxed);
         let now = clock::monotonic().as_millis() as u64;
         let stop = if self.is_stopping.load(Ordering::Relaxed) { now + SHUTDOWN_CHECK } else { 0 };
         let until = if may_write() { all.max(writes).max(stop) } else { all };

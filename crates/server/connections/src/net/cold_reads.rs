@@ -110,7 +110,8 @@ mod tests {
 
     #[test]
     fn the_checks_end_early_when_all_keys_are_in_memory() {
-        let (cold_reads, now) = (ColdReads::default(), Duration::from_secs(1));
+        let cold_reads = ColdReads::default();
+        let now = Duration::from_secs(1);
         let find_all_but_one = || (1..MAX_RESIDENT).for_each(|_| cold_reads.found());
         cold_reads.missed(now);
         find_all_but_one();

@@ -389,7 +389,8 @@ mod tests {
 
     #[test]
     fn replies_wait_for_their_batch_and_for_each_other() {
-        let (mut output, write_queues) = (Output::default(), write_queues(1));
+        let mut output = Output::default();
+        let write_queues = write_queues(1);
         let outcomes = write_queues.of(QueueId::FIRST).outcomes();
         reply(&mut output, "a", None);
         reply(&mut output, "b", Some(1));
@@ -406,7 +407,8 @@ mod tests {
 
     #[test]
     fn what_is_not_answered_holds_what_follows() {
-        let (mut output, write_queues) = (Output::default(), write_queues(1));
+        let mut output = Output::default();
+        let write_queues = write_queues(1);
         let outcomes = write_queues.of(QueueId::FIRST).outcomes();
         reply(&mut output, "a", None);
         output.depends_silently(first(1));
@@ -429,7 +431,8 @@ mod tests {
 
     #[test]
     fn a_client_waits_until_the_batch_has_completed() {
-        let (mut output, write_queues) = (Output::default(), write_queues(1));
+        let mut output = Output::default();
+        let write_queues = write_queues(1);
         let outcomes = write_queues.of(QueueId::FIRST).outcomes();
         let request = |kind, milli| Awaited { kind, read_at: Duration::from_millis(milli) };
         reply(&mut output, "read", None);
@@ -451,7 +454,8 @@ mod tests {
 
     #[test]
     fn what_depends_on_a_failed_batch_becomes_an_error() {
-        let (mut output, write_queues) = (Output::default(), write_queues(1));
+        let mut output = Output::default();
+        let write_queues = write_queues(1);
         let outcomes = write_queues.of(QueueId::FIRST).outcomes();
         reply(&mut output, "a", None);
         reply(&mut output, "b", Some(1));
@@ -467,7 +471,8 @@ mod tests {
 
     #[test]
     fn a_request_may_be_sent_again_if_its_batch_was_not_logged() {
-        let (mut output, write_queues) = (Output::default(), write_queues(1));
+        let mut output = Output::default();
+        let write_queues = write_queues(1);
         let outcomes = write_queues.of(QueueId::FIRST).outcomes();
         let errors = [BatchError::Undecided("no majority".to_owned()), BatchError::NotLed];
         for (number, error) in (1..).zip(errors) {
@@ -481,7 +486,8 @@ mod tests {
 
     #[test]
     fn messages_follow_the_writes_before_them() {
-        let (mut output, write_queues) = (Output::default(), write_queues(1));
+        let mut output = Output::default();
+        let write_queues = write_queues(1);
         let outcomes = write_queues.of(QueueId::FIRST).outcomes();
         let message = |receivers| Publication { receivers, ..Publication::default() };
         output.publish(message(1), false);

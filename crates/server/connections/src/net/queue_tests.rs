@@ -27,7 +27,8 @@ impl<'p> Client<'p> {
         let mut guard = QueueGuard::new(self.1);
         let state = guard.lock(self.1.queue_of(KEYS[queue_id]));
         state.stage(KEYSPACE, KEYS[queue_id], Effect::Remove);
-        let (batch, start) = (state.open_batch(), self.0.end());
+        let batch = state.open_batch();
+        let start = self.0.end();
         assert_eq!(batch.queue_id.index(), queue_id);
         Reply::new(self.0.buffer(), Protocol::Two).simple(text);
         self.0.replied(start, Some(batch));
@@ -47,7 +48,8 @@ fn complete(write_queues: &WriteQueues, batch: BatchId) {
 #[test]
 fn a_batch_in_flight_does_not_hold_replies_of_another_queue() {
     let write_queues = write_queues(2);
-    let (mut one, mut other) = (Client::new(&write_queues), Client::new(&write_queues));
+    let mut one = Client::new(&write_queues);
+    let mut other = Client::new(&write_queues);
     let slow = one.write(0, "slow");
     let quick = other.write(1, "quick");
     assert_eq!(slow.number, quick.number, "each queue counts by itself");

@@ -45,7 +45,8 @@ impl Shared {
 impl Wire {
     /// A connection to the worker that `worker` wakes.
     pub fn new(worker: Arc<Notify>) -> (Wire, ClientEnd) {
-        let (state, client) = (Mutex::default(), Notify::new());
+        let state = Mutex::default();
+        let client = Notify::new();
         let shared = Arc::new(Shared { state, worker, client });
         (Wire(Arc::clone(&shared)), ClientEnd(shared))
     }

@@ -360,7 +360,8 @@ mod tests {
 
     #[test]
     fn a_hash_is_known_until_its_last_field_has_expired() {
-        let (mut hash, mut value) = (Hash::default(), Vec::new());
+        let mut hash = Hash::default();
+        let mut value = Vec::new();
         for (name, deadline) in [("lasts", None), ("soon", Some(at(5))), ("late", Some(at(9)))] {
             hash.set(name.as_bytes(), b"x", deadline);
         }

@@ -22,10 +22,12 @@ pub fn describe_some(data: &Data, notifier: &Notifier) -> bool {
     if !notifier.has_expired_keys() {
         return false;
     }
-    let (mut keys, now) = (notifier.take_expired_keys(AT_ONCE), data.now());
+    let mut keys = notifier.take_expired_keys(AT_ONCE);
+    let now = data.now();
     let mut has_more = keys.len() == AT_ONCE;
     keys.sort_by_cached_key(|(_, key)| data.queue_of(key));
-    let (mut guard, touched) = (data.queue_guard(), TouchedQueues::default());
+    let mut guard = data.queue_guard();
+    let touched = TouchedQueues::default();
     for (number, key) in &keys {
         let state = guard.lock(data.queue_of(key));
         // The holder of a lock may still change a key that it has seen before its deadline.

@@ -110,7 +110,9 @@ mod tests {
 
     /// The expiry of a hash whose fields and whose key have these deadlines.
     fn expiry(fields: &[Option<u64>], deadline: Option<u64>) -> Option<Expiry> {
-        let (mut hash, mut bytes, tag) = (Hash::default(), Vec::new(), ValueType::Hash.tag());
+        let mut hash = Hash::default();
+        let mut bytes = Vec::new();
+        let tag = ValueType::Hash.tag();
         for (name, at) in (b'a'..).zip(fields) {
             hash.set(&[name], b"x", at.map(UnixMillis));
         }
@@ -133,7 +135,8 @@ mod tests {
             (&[Some(8), None, Some(5)], Some(9), &[(5, Fields), (8, Fields), (9, Key)]),
         ];
         for (fields, deadline, expected) in cases {
-            let (mut left, mut found) = (expiry(fields, deadline), Vec::new());
+            let mut left = expiry(fields, deadline);
+            let mut found = Vec::new();
             while let Some(expiry) = left {
                 let at = expiry.next();
                 let (what, rest) = expiry.advance(at);

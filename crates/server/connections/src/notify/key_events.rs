@@ -101,7 +101,8 @@ impl<'n> Events<'n> {
     }
 
     fn add_message(&mut self, channel: &[u8], payload: &[u8]) {
-        let (registry, publication) = (&self.notifier.registry, &mut self.publication);
+        let registry = &self.notifier.registry;
+        let publication = &mut self.publication;
         if !self.is_deferring
             && let Some(matching) = registry.match_at_once(channel)
         {
@@ -125,7 +126,8 @@ impl<'n> Events<'n> {
         if !self.deferred.args().is_empty() {
             let workers = self.notifier.workers.all().len().max(1);
             // The clone has no spare capacity.
-            let (words, newest) = (self.deferred.clone(), self.notifier.registry.newest());
+            let words = self.deferred.clone();
+            let newest = self.notifier.registry.newest();
             self.deferred = OwnedRequest::default();
             let messages = Arc::new(Unaddressed { share: words.memory() / workers, words, newest });
             for worker in 0..workers {

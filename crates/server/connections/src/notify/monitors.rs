@@ -68,7 +68,8 @@ impl Monitors {
         let line: Arc<[u8]> = line(client, caller, command, args).into_bytes().into();
         let mut publication = Publication::default();
         for (worker, clients) in &*self.by_worker.read() {
-            let (to, content) = (Arc::clone(clients), Content::Line(Arc::clone(&line)));
+            let to = Arc::clone(clients);
+            let content = Content::Line(Arc::clone(&line));
             publication.add(*worker, Delivery { to, content });
         }
         publication
@@ -84,7 +85,8 @@ fn line(client: &Client, caller: Caller, command: &'static str, args: Args<'_>) 
         Origin::File(path) => format!("unix:{}", path.display()),
         other => other.peer(),
     };
-    let (seconds, micros) = (now.as_secs(), now.subsec_micros());
+    let seconds = now.as_secs();
+    let micros = now.subsec_micros();
     let database = client.database.load(Ordering::Relaxed);
     let mut line = format!("{seconds}.{micros:06} [{database} {address}]");
     for (number, word) in args.iter().enumerate() {
@@ -94,7 +96,8 @@ fn line(client: &Client, caller: Caller, command: &'static str, args: Args<'_>) 
         quote(&word[..shown], &mut line);
         line.push('"');
         if shown < word.len() {
-            let (bytes, words) = (word.len() - shown, args.len() - number - 1);
+            let bytes = word.len() - shown;
+            let words = args.len() - number - 1;
             let _ = write!(line, " ({bytes} more bytes, {words} more arguments)");
             break;
         }
@@ -142,7 +145,8 @@ mod tests {
 
     #[test]
     fn each_worker_gets_a_command_once() {
-        let (monitors, clients) = (Monitors::default(), Clients::default());
+        let monitors = Monitors::default();
+        let clients = Clients::default();
         let add = |worker| clients.add(Origin::File("x".into()), 0, worker);
         let all = [add(0), add(1), add(0)];
         assert!(!monitors.are_any());

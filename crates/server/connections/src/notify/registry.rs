@@ -172,7 +172,8 @@ impl Registry {
     fn match_briefly(&self, channel: &[u8], matching: &mut Matching) -> Option<Arc<Pattern>> {
         let Matching { matched, last, steps } = matching;
         let most = *steps + SHORT_STEPS;
-        let (table, prefixes) = (self.tables[Kind::Pattern.index()].read(), self.prefixes.read());
+        let table = self.tables[Kind::Pattern.index()].read();
+        let prefixes = self.prefixes.read();
         let names = prefixes.candidates(channel, last.as_deref().map(Pattern::text));
         for pattern in names.filter_map(|name| table.get(name)?.pattern.as_ref()) {
             *steps += pattern.steps(channel.len());
@@ -232,7 +233,8 @@ impl Addressed<'_> {
         {
             let charged = self.rest.is_none();
             let rest = self.rest.get_or_insert_with(|| words(&[self.channel, self.payload]));
-            let (name, rest) = (Arc::clone(name), Arc::clone(rest));
+            let name = Arc::clone(name);
+            let rest = Arc::clone(rest);
             let content = Content::Message { kind, name, rest, charged };
             let to = known.list(newest);
             self.publication.add(known.worker, Delivery { to, content });
@@ -270,7 +272,8 @@ mod tests {
 
     #[test]
     fn a_message_goes_to_the_subscribers_of_each_worker() {
-        let (registry, clients) = (Registry::default(), clients(&[0, 1, 0]));
+        let registry = Registry::default();
+        let clients = clients(&[0, 1, 0]);
         let name: Arc<[u8]> = b"news"[..].into();
         clients.iter().for_each(|client| registry.add(Kind::Channel, &name, client));
         assert_eq!(recipients(&registry, Kind::Channel, "news"), [(0, vec![1, 3]), (1, vec![2])]);
@@ -286,7 +289,8 @@ mod tests {
 
     #[test]
     fn patterns_match_channels_and_no_shard_channels() {
-        let (registry, clients) = (Registry::default(), clients(&[0]));
+        let registry = Registry::default();
+        let clients = clients(&[0]);
         registry.add(Kind::Pattern, &b"n*"[..].into(), &clients[0]);
         registry.add(Kind::Channel, &b"news"[..].into(), &clients[0]);
         assert_eq!(recipients(&registry, Kind::Channel, "news"), [(0, vec![1]), (0, vec![1])]);
@@ -297,7 +301,8 @@ mod tests {
 
     #[test]
     fn costly_comparisons_take_several_steps_and_miss_no_pattern() {
-        let (registry, clients) = (Registry::default(), clients(&[0]));
+        let registry = Registry::default();
+        let clients = clients(&[0]);
         for number in 0..10 {
             for pattern in [format!("*a?{number}*"), format!("a*a?{number}*")] {
                 registry.add(Kind::Pattern, &pattern.as_bytes().into(), &clients[0]);
@@ -305,7 +310,8 @@ mod tests {
         }
         let channel = ("a".repeat(60_000) + "1aa7").into_bytes();
         assert!(registry.match_at_once(&channel).is_none());
-        let (mut matching, mut steps) = (Matching::default(), 1);
+        let mut matching = Matching::default();
+        let mut steps = 1;
         while registry.match_further(&channel, &mut matching).is_continue() {
             steps += 1;
         }

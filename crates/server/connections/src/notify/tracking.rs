@@ -314,7 +314,8 @@ struct Writes<'k> {
 
 impl<'k> Writes<'k> {
     fn count(keys: &[&'k [u8]], notes: &'k [Note]) -> Writes<'k> {
-        let (mut by_key, mut by_author) = (HashMap::new(), HashMap::new());
+        let mut by_key = HashMap::new();
+        let mut by_author = HashMap::new();
         let mut authors = HashSet::new();
         for note in notes {
             if let Note::Author { client, key } = note {
@@ -374,7 +375,8 @@ impl Table {
     /// The prefixes with which a key begins, and their clients. Takes a few steps for each, however
     /// many there are.
     fn prefixes_of(&self, key: &[u8]) -> Vec<(&[u8], &BTreeSet<ClientId>)> {
-        let (mut found, mut longest) = (Vec::new(), Some(key.len()));
+        let mut found = Vec::new();
+        let mut longest = Some(key.len());
         while let Some(length) = longest {
             let range: Within<'_> = (Bound::Unbounded, Bound::Included(&key[..length]));
             let Some((prefix, clients)) = self.prefixes.range::<[u8], _>(range).next_back() else {
@@ -400,7 +402,8 @@ impl Table {
             let is_gone = |target: &&Arc<Client>| target.flags.killed.load(Ordering::Relaxed);
             if let Some(gone) = target.as_ref().filter(is_gone) {
                 client.has_broken_redirection.store(true, Ordering::Relaxed);
-                let (to, content) = ([client.id].into(), Content::BrokenRedirection(gone.id));
+                let to = [client.id].into();
+                let content = Content::BrokenRedirection(gone.id);
                 publication.add(client.worker, Delivery { to, content });
                 continue;
             }
@@ -451,7 +454,8 @@ mod tests {
 
     #[test]
     fn a_client_is_notified_once_of_a_key_that_it_has_read() {
-        let (tracking, clients) = (Tracking::default(), clients(2));
+        let tracking = Tracking::default();
+        let clients = clients(2);
         clients.iter().for_each(|client| tracking.start(client, None));
         read(&tracking, &clients[0], "a");
         read(&tracking, &clients[1], "a");
@@ -469,7 +473,8 @@ mod tests {
 
     #[test]
     fn the_oldest_keys_are_forgotten_with_an_invalidation() {
-        let (tracking, clients) = (Tracking::default(), clients(1));
+        let tracking = Tracking::default();
+        let clients = clients(1);
         tracking.start(&clients[0], None);
         for (key, forgotten) in [("a", None), ("b", None), ("a", None), ("c", Some("a"))] {
             let forgotten = forgotten.map(|key: &str| (1, key.to_owned()));
@@ -480,7 +485,8 @@ mod tests {
 
     #[test]
     fn broadcasts_have_the_keys_of_others() {
-        let (tracking, clients) = (Tracking::default(), clients(2));
+        let tracking = Tracking::default();
+        let clients = clients(2);
         for client in &clients {
             tracking.start(client, None);
             tracking.add_prefix(client.id, b"user:");
@@ -499,7 +505,8 @@ mod tests {
 
     #[test]
     fn many_prefixes_do_not_slow_down_writes() {
-        let (tracking, clients) = (Tracking::default(), clients(2));
+        let tracking = Tracking::default();
+        let clients = clients(2);
         clients.iter().for_each(|client| tracking.start(client, None));
         for number in 0..200_000 {
             tracking.add_prefix(clients[0].id, format!("{number:06}").as_bytes());
@@ -518,7 +525,8 @@ mod tests {
 
     #[test]
     fn long_keys_are_limited_by_their_memory() {
-        let (tracking, clients) = (Tracking::default(), clients(1));
+        let tracking = Tracking::default();
+        let clients = clients(1);
         tracking.start(&clients[0], None);
         for number in 0..1000 {
             let key = format!("{number:010000}");
@@ -531,7 +539,8 @@ mod tests {
     /// would take minutes.
     #[test]
     fn many_writes_of_one_client_are_reported_quickly() {
-        let (tracking, clients) = (Tracking::default(), clients(2));
+        let tracking = Tracking::default();
+        let clients = clients(2);
         clients.iter().for_each(|client| tracking.start(client, None));
         tracking.add_prefix(clients[0].id, b"");
         let names: Vec<String> = (0..200_000).map(|number| number.to_string()).collect();
@@ -545,7 +554,8 @@ mod tests {
 
     #[test]
     fn a_client_that_reads_its_own_uncommitted_write_still_tracks_the_key() {
-        let (tracking, clients) = (Tracking::default(), clients(2));
+        let tracking = Tracking::default();
+        let clients = clients(2);
         tracking.start(&clients[0], None);
         let author = clients[0].id;
         let commit = |notes: &[Note]| reported(&tracking.invalidate(vec![b"a"], notes));
@@ -562,7 +572,8 @@ mod tests {
 
     #[test]
     fn a_redirection_can_break() {
-        let (tracking, clients) = (Tracking::default(), clients(2));
+        let tracking = Tracking::default();
+        let clients = clients(2);
         tracking.start(&clients[0], Some(Arc::clone(&clients[1])));
         read(&tracking, &clients[0], "a");
         assert_eq!(reported(&tracking.invalidate(vec![b"a"], &[])), [(2, "a".to_owned())]);

@@ -34,7 +34,8 @@ impl Session {
         let mut lent = Session::new(Arc::clone(&self.client), self.login.clone());
         (lent.sender, lent.is_tunnelled) = (self.sender, self.is_tunnelled);
         lent.take_state(self);
-        let (memory, session) = (lent.memory(), Arc::new(Mutex::new(lent)));
+        let memory = lent.memory();
+        let session = Arc::new(Mutex::new(lent));
         self.loan = Some(Loan { session: Arc::clone(&session), memory });
         Loan { session, memory }
     }

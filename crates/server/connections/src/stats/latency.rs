@@ -94,7 +94,8 @@ impl SlowCommand {
 /// The words of a command as `SLOWLOG` shows them: shortened, and without secrets. `command` is its
 /// original name.
 pub fn slow_words(command: &'static str, args: Args<'_>, limits: &Hot) -> OwnedRequest {
-    let (most, longest) = (limits.slow_words(), limits.slow_word_length());
+    let most = limits.slow_words();
+    let longest = limits.slow_word_length();
     let shown = if args.len() > most { most - 1 } else { args.len() };
     let bytes = args.bytes().min(most.saturating_mul(longest));
     let mut words = OwnedRequest::with_capacity(shown + 1, bytes);

@@ -148,7 +148,8 @@ impl Expiries {
                 continue;
             }
             expiry.logged = Some((stage, now));
-            let (file, expires) = (expiry.path.display(), expiry.date());
+            let file = expiry.path.display();
+            let expires = expiry.date();
             match stage {
                 Stage::Near => {
                     let days = expiry.at.saturating_sub(wall).as_secs() / 86_400;

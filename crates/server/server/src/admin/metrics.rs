@@ -114,7 +114,8 @@ const BYTES: Shape = Shape { powers: 6..=30, scale: 1.0 };
 impl Shape {
     /// Upper bounds, each with the count since the previous one. The last bound is infinite.
     fn buckets(&self, counts: &[u64]) -> Vec<(f64, u64)> {
-        let (first, last) = (*self.powers.start(), *self.powers.end());
+        let first = *self.powers.start();
+        let last = *self.powers.end();
         let mut shown: Vec<(f64, u64)> = Vec::with_capacity(last - first + 2);
         // The histogram counts values below a power of two, the metric values up to it. For
         // integers above 1 the difference is negligible.
@@ -363,7 +364,8 @@ fn of_log(page: &mut Page<'_>, log: &LogState) -> fmt::Result {
 }
 
 fn of_cache(page: &mut Page<'_>, store: &aryavarth::Stats, stats: &Stats) -> fmt::Result {
-    let (bytes, budget) = (Some(&Unit::Bytes), memory_budget::shown(store));
+    let bytes = Some(&Unit::Bytes);
+    let budget = memory_budget::shown(store);
     page.gauge("aryavarth_memory_budget", "Memory for records; 0 for no limit", bytes, budget)?;
     page.gauge("aryavarth_cache", "Memory of the record cache", bytes, store.cache_bytes)?;
     page.gauge("aryavarth_cache_records", "Records in the cache", None, store.cached_records)?;
@@ -374,7 +376,8 @@ fn of_cache(page: &mut Page<'_>, store: &aryavarth::Stats, stats: &Stats) -> fmt
         store.compressed_bytes,
     )?;
     page.counter("aryavarth_disk_reads", "Disk reads for requests", None, store.disk_reads)?;
-    let (requests, waits) = (stats.data_requests(), stats.counts().disk_waits);
+    let requests = stats.data_requests();
+    let waits = stats.counts().disk_waits;
     page.counter("aryavarth_data_requests", "Requests that read or write data", None, requests)?;
     page.counter("aryavarth_disk_waits", "Requests that waited for a disk read", None, waits)
 }
@@ -464,7 +467,9 @@ fn of_store(
 }
 
 fn of_clients(page: &mut Page<'_>, server: &Arc<Server>) -> fmt::Result {
-    let (clients, seconds, bytes) = (&server.clients, Some(&Unit::Seconds), Some(&Unit::Bytes));
+    let clients = &server.clients;
+    let seconds = Some(&Unit::Seconds);
+    let bytes = Some(&Unit::Bytes);
     let traffic = clients.traffic();
     page.gauge("aryavarth_connections", "Clients connected", None, clients.count() as u64)?;
     page.gauge(
@@ -514,7 +519,8 @@ fn of_clients(page: &mut Page<'_>, server: &Arc<Server>) -> fmt::Result {
 }
 
 fn of_backups(page: &mut Page<'_>, backups: &BackupProgress, config: &LiveConfig) -> fmt::Result {
-    let (config, seconds) = (config.current(), Some(&Unit::Seconds));
+    let config = config.current();
+    let seconds = Some(&Unit::Seconds);
     if config.backup_to.reveal().is_none() {
         return Ok(());
     }

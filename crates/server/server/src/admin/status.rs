@@ -114,7 +114,8 @@ fn certificates(tls: &Tls) -> Value {
 }
 
 fn store(data: &Data, checkpoints: &Checkpoints) -> Value {
-    let (stats, space) = (data.store_stats(), data.disk_space().ok());
+    let stats = data.store_stats();
+    let space = data.disk_space().ok();
     json!({
         "keys": data.databases().key_count(),
         "live_bytes": stats.live_bytes,

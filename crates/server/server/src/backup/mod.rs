@@ -52,7 +52,8 @@ impl Destination {
     pub fn open(config: &Config) -> Result<Option<Destination>> {
         let Some(url) = config.backup_to.reveal() else { return Ok(None) };
         let server = Arc::<OnceLock<Weak<Server>>>::default();
-        let (known, ending_since) = (Arc::clone(&server), OnceLock::new());
+        let known = Arc::clone(&server);
+        let ending_since = OnceLock::new();
         let is_cancelled = move || {
             known
                 .get()
@@ -73,7 +74,8 @@ impl Destination {
         self.server.get_or_init(|| Arc::downgrade(server));
         let destination = server.backups.destination.get_or_init(|| Arc::new(self));
         let spawn = |name: &str, run: fn(&Destination, &Server)| {
-            let (destination, server) = (Arc::clone(destination), Arc::clone(server));
+            let destination = Arc::clone(destination);
+            let server = Arc::clone(server);
             Builder::new().name(name.to_owned()).spawn(move || run(&destination, &server))
         };
         Ok([spawn("aryavarth-backup", write_logs)?, spawn("aryavarth-full", write_fulls)?])
@@ -131,7 +133,8 @@ fn check_due_shards(destination: &Destination, server: &Server) -> Result<()> {
         return Ok(());
     };
     let archive = destination.archive.history(history);
-    let (catalog, mut outcome) = (archive.catalog()?, Ok::<(), Error>(()));
+    let catalog = archive.catalog()?;
+    let mut outcome = Ok::<(), Error>(());
     for (round, shard) in due.iter().filter(|(_, shard)| shard.check().is_ok()) {
         match upkeep(&archive, &catalog, shard, destination.schedule, now()) {
             Ok(full) => {

@@ -114,7 +114,8 @@ fn read(
     parts: &SyncSender<io::Result<Next>>,
 ) -> io::Result<Next> {
     let send = |part| parts.send(Ok(Next::Commands(part))).map_err(|_| io::ErrorKind::BrokenPipe);
-    let (mut part, mut length) = (Vec::new(), 0);
+    let mut part = Vec::new();
+    let mut length = 0;
     let mut add = |database, command: Command| {
         let command = command.packed();
         length += command.len();

@@ -31,7 +31,8 @@ struct Shipping {
 }
 
 pub(super) fn write_logs(destination: &Destination, server: &Server) {
-    let (mut logs, mut round) = (BTreeMap::<ShardId, Shipping>::new(), 0);
+    let mut logs = BTreeMap::<ShardId, Shipping>::new();
+    let mut round = 0;
     let mut known_catalog = None;
     loop {
         let is_last = server.data.shutdown().is_requested_within(TICK);
@@ -133,7 +134,8 @@ impl Shipping {
     }
 
     fn ship(&mut self, archive: &Archive, shard: &LedShard<'_>, id: &str) -> Result<Shipped> {
-        let (log, number) = (self.log.take(), shard.id.0);
+        let log = self.log.take();
+        let number = shard.id.0;
         let generation = match shard.term {
             Some(term) => term.0,
             None => history::next_generation(&shard.server.data)?,

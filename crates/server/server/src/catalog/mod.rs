@@ -56,7 +56,8 @@ impl Catalog {
 
     /// The catalog of these stored entries. Loads only the libraries that this one lacks.
     fn successor(&self, config: &LiveConfig, entries: Vec<Entry>) -> Catalog {
-        let (mut catalog, known) = (Catalog::default(), self.libraries.by_code());
+        let mut catalog = Catalog::default();
+        let known = self.libraries.by_code();
         for entry in entries {
             if let Entry::Library(code) = &entry
                 && let Some(loaded) = known.get(&**code)

@@ -169,7 +169,8 @@ impl CatalogStore {
     }
 
     fn up_to_date(&self, data: &Data) -> Option<Arc<Catalog>> {
-        let (epoch, known) = (data.cluster().map_or(0, epoch_of), self.known.read());
+        let epoch = data.cluster().map_or(0, epoch_of);
+        let known = self.known.read();
         known.as_ref().filter(|known| known.epoch == epoch).map(|it| Arc::clone(it.newest(data)))
     }
 

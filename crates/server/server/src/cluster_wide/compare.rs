@@ -30,7 +30,8 @@ pub(crate) fn profile(acl: &AclStore, config: &LiveConfig) -> Profile {
 
 /// The digest of this node's profile. Each heartbeat has it, so it is computed only after a change.
 pub(crate) fn digest(shared: &SharedState, acl: &AclStore, live: &LiveConfig) -> u64 {
-    let (config, generation) = (live.current(), acl.generation());
+    let config = live.current();
+    let generation = acl.generation();
     let mut cached = shared.digest.lock();
     cached.take_if(|it| !Arc::ptr_eq(&it.config, &config) || it.generation != generation);
     let compute = || {

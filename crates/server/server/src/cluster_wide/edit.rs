@@ -45,7 +45,8 @@ pub(crate) struct Author {
 
 impl Author {
     pub fn new(session: &Session, command: &'static Spec) -> Author {
-        let (client, login) = (Arc::clone(session.client()), session.login().clone());
+        let client = Arc::clone(session.client());
+        let login = session.login().clone();
         Author { client, login, database: session.database(), command }
     }
 

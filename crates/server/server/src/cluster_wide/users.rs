@@ -48,7 +48,8 @@ pub(super) fn apply_rules<R: AsRef<[u8]>>(
 }
 
 fn put(acl: &AclStore, shared: &mut Shared, epoch: u64, user: &User) -> CommandResult {
-    let (name, line) = (text(user.name())?, text(&user.line())?);
+    let name = text(user.name())?;
+    let line = text(&user.line())?;
     if !acl.reads_back(user) {
         return Err(AMBIGUOUS);
     }

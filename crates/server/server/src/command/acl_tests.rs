@@ -68,7 +68,8 @@ fn only_a_lost_permission_that_a_command_may_use_revokes_it() {
         let store = alice("+get +set +publish +select|1 ~a* %R~b* &news db=0,1 (+lpush ~queue)");
         let earlier = store.get(b"alice").unwrap();
         set(&store, change).unwrap();
-        let (user, spec) = (store.get(b"alice").unwrap(), registry::resolve(&[command][..]));
+        let user = store.get(b"alice").unwrap();
+        let spec = registry::resolve(&[command][..]);
         assert_eq!(user.permits_as_before(&earlier, spec.unwrap()), is_kept, "{change}");
     }
 }

@@ -65,7 +65,8 @@ pub fn with_client(test: impl FnOnce(&mut Client<'_>, &AtomicBool)) {
     Arc::get_mut(&mut Arc::get_mut(&mut server).unwrap().data)
         .unwrap()
         .replace_queues(WriteQueues::new(Routing::One, [Arc::clone(&log) as Arc<dyn Log>]));
-    let (cold_reads, touched) = (ColdReads::default(), TouchedQueues::default());
+    let cold_reads = ColdReads::default();
+    let touched = TouchedQueues::default();
     let client = server.clients.add_as(IdChoice::default(), Origin::File("peer".into()), 0, 0);
     let session = Session::new(client, server.acl.default_login());
     let turn = Turn::new(&server, 0, session.sender(), &cold_reads, &touched);

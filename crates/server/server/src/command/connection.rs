@@ -140,7 +140,8 @@ fn log_in(
     let address = cx.session.client().origin().address();
     match server.acl.authenticate(name, password) {
         Ok(login) => {
-            let (client, user) = (cx.session.client().id().0, String::from_utf8_lossy(name));
+            let client = cx.session.client().id().0;
+            let user = String::from_utf8_lossy(name);
             tracing::debug!(client, user = &*user, "login succeeded");
             cx.session.log_in(login);
             Ok(())

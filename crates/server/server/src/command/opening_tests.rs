@@ -188,7 +188,8 @@ impl Generator {
         }
         let first = if command.is_subcommand() { 2 } else { 1 };
         while self.one_in(4) && self.words.len() > first {
-            let (place, word) = (self.random.usize(first..self.words.len()), self.any_word());
+            let place = self.random.usize(first..self.words.len());
+            let word = self.any_word();
             match self.random.u8(..3) {
                 0 => self.words[place] = word,
                 1 => self.words.insert(place, word),

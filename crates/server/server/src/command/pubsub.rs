@@ -282,7 +282,8 @@ pub(crate) fn confirm(reply: &mut Reply<'_>, word: &str, name: Option<&[u8]>, co
 
 /// `PUBLISH channel message`
 fn publish(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (server, sender) = (cx.server(), cx.session.sender());
+    let server = cx.server();
+    let sender = cx.session.sender();
     let registry = server.notifier.registry();
     if let Some(matching) = registry.match_at_once(&args[1]) {
         return send(cx, message_of(server, sender, args, &matching), reply);

@@ -84,7 +84,8 @@ pub struct Registered {
 
 #[expect(clippy::large_const_arrays, reason = "read by constants, which cannot read a static item")]
 const ROWS: [Registered; COUNT] = {
-    let (spec, handler) = (Spec::new(""), Handler::Data(without_subcommand));
+    let spec = Spec::new("");
+    let handler = Handler::Data(without_subcommand);
     let mut all = [Registered { spec, handler, subcommand_count: 0 }; COUNT];
     let of_data = gather(&mut all, 0, DATA_FAMILIES);
     let of_server = gather(&mut all, count(DATA_FAMILIES).0, FAMILIES);
@@ -109,7 +110,8 @@ fn without_subcommand(cx: &mut Context<'_, '_>, _: Args<'_>, _: &mut Reply<'_>) 
 
 /// The number of commands: with their subcommands, and without.
 const fn count<H>(mut families: &[Family<H>]) -> (usize, usize) {
-    let (mut all, mut commands) = (0, 0);
+    let mut all = 0;
+    let mut commands = 0;
     while let [family, later_families @ ..] = families {
         let mut declared = family.commands;
         while let [command, later @ ..] = declared {
@@ -337,7 +339,8 @@ const fn slot_of(head: u128) -> usize {
 /// The first bytes of a name in lower case, as a number. Names are short, so a loop is faster than a copy.
 #[inline]
 const fn head_of(name: &[u8]) -> u128 {
-    let (mut head, mut index) = (0, if name.len() < HEAD { name.len() } else { HEAD });
+    let mut head = 0;
+    let mut index = if name.len() < HEAD { name.len() } else { HEAD };
     while index > 0 {
         index -= 1;
         head = head << 8 | name[index].to_ascii_lowercase() as u128;

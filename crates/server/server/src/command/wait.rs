@@ -69,7 +69,8 @@ fn wait(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     let awaited = EarlierWrites::of(cx, replicas, longest);
     let protocol = cx.session.protocol();
     answer_later(cx, cluster, longest, async move {
-        let (mut bytes, reached) = (Vec::new(), awaited.reached(Copies::Anywhere).await);
+        let mut bytes = Vec::new();
+        let reached = awaited.reached(Copies::Anywhere).await;
         Reply::new(&mut bytes, protocol).integer(reached);
         bytes
     });
@@ -164,7 +165,8 @@ fn wait_for_disks(
     let protocol = cx.session.protocol();
     answer_later(cx, cluster, longest, async move {
         let synced = awaited.sync().await;
-        let (mut bytes, reached) = (Vec::new(), awaited.reached(Copies::Synced).await);
+        let mut bytes = Vec::new();
+        let reached = awaited.reached(Copies::Synced).await;
         answer(&mut Reply::new(&mut bytes, protocol), synced, reached);
         bytes
     });
@@ -180,7 +182,8 @@ fn answer_later(
 ) {
     cx.after = After::Task;
     cx.session.client().begin_replica_wait(timeout);
-    let (worker, jobs) = (cx.turn.worker(), &cx.server().jobs);
+    let worker = cx.turn.worker();
+    let jobs = &cx.server().jobs;
     jobs.reply_from_task(&cluster.runtime, worker, cx.session, reply);
 }
 

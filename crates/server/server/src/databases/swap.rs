@@ -118,7 +118,8 @@ fn swap_keyspaces(
 
 /// The notes by which one command stands for all effects of a batch.
 fn notes(description: &Command, batch: &WriteBatch) -> Vec<Note> {
-    let (keyspace, commands) = (KeyspaceNumber::DEFAULT, Commands::of(description));
+    let keyspace = KeyspaceNumber::DEFAULT;
+    let commands = Commands::of(description);
     let covered = (0..batch.len()).map(|operation| Note::Covered { operation });
     [Note::Described { keyspace, commands, operations: 0 }].into_iter().chain(covered).collect()
 }
@@ -129,7 +130,8 @@ fn copy_all(
     to: KeyspaceNumber,
     batch: &mut WriteBatch,
 ) -> Result<BTreeSet<Vec<u8>>, CommandError> {
-    let (mut keys, mut position) = (BTreeSet::new(), Some(ScanPosition::START));
+    let mut keys = BTreeSet::new();
+    let mut position = Some(ScanPosition::START);
     while let Some(at) = position {
         let scanned = from.scan(at, STEP, |entry| {
             if Scope::All.has(entry.key)

@@ -147,10 +147,10 @@ impl RoutedRequest<'_, '_> {
             let own = part.places.iter().filter_map(|place| self.args.get(keys[*place]));
             (self.of_client(&self.args.iter().take(1).chain(own).collect()), part)
         };
-        let (forwarded, protocol) =
-            (parts.into_iter().map(request).collect(), self.session.protocol());
-        let (server, joining) =
-            (Arc::clone(self.server), joining(self.spec).unwrap_or(Joining::Sum));
+        let forwarded = parts.into_iter().map(request).collect();
+        let protocol = self.session.protocol();
+        let server = Arc::clone(self.server);
+        let joining = joining(self.spec).unwrap_or(Joining::Sum);
         let awaited = self.turn.awaited(self.session, kind_of(self.session, self.spec));
         self.session.begin_forwarding(awaited);
         self.reply_later(gather(server, forwarded, joining, protocol))
@@ -159,7 +159,8 @@ impl RoutedRequest<'_, '_> {
     /// A request with the user, the protocol and the database of this client.
     fn of_client(&self, request: &Words) -> ForwardedRequests {
         let harm = if self.spec.flags.contains(Flags::READONLY) { Harm::None } else { Harm::Twice };
-        let (user, session) = (self.session.user(), &*self.session);
+        let user = self.session.user();
+        let session = &*self.session;
         ForwardedRequests::of_client(
             user.name(),
             session.protocol(),

@@ -40,7 +40,8 @@ impl Host for ServerHost {
 
     fn accept_pipe(&self, incoming: Messages) -> Option<Messages> {
         let server = self.0.upgrade()?;
-        let (cluster, replicated) = (server.cluster.as_deref()?, server.replicated.as_ref()?);
+        let cluster = server.cluster.as_deref()?;
+        let replicated = server.replicated.as_ref()?;
         replicated::accept_link(cluster, replicated, &server.workers, incoming)
     }
 

@@ -92,7 +92,8 @@ impl<'s> Router<'s> {
     /// `None` unless the server is replicated.
     #[inline]
     pub fn of(server: &'s Server) -> Option<Router<'s>> {
-        let (replicated, cluster) = (server.replicated.as_ref()?, server.cluster.as_deref()?);
+        let replicated = server.replicated.as_ref()?;
+        let cluster = server.cluster.as_deref()?;
         Some(Router { server, cluster, replicated })
     }
 

@@ -123,7 +123,8 @@ impl Turn<'_> {
                 let job = if may_write { job } else { still_leading(place.needed, job) };
                 let class = class.unwrap_or_else(|| class_of(spec));
                 let purpose = Purpose { command: spec, class, may_write };
-                let (server, job) = (self.server, (job, args.bytes() + queued_bytes));
+                let server = self.server;
+                let job = (job, args.bytes() + queued_bytes);
                 let client = (self.worker, &*session);
                 let job = server.jobs.prepare(&server.data, client, purpose, job, unfinished);
                 // Its messages must not overtake the earlier writes and messages of the client.

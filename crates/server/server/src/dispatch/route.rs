@@ -370,7 +370,8 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         let Some(address) = view.client_address(node) else {
             return wait(&self.server.data, self.session);
         };
-        let (host, port) = (address.host(), address.port());
+        let host = address.host();
+        let port = address.port();
         // Messages go to the connection that subscribes.
         if !self.forwards() || self.spec.subscribes {
             let moved = format!("MOVED {slot} {host}:{port}");

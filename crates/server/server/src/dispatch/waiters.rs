@@ -300,7 +300,9 @@ impl Turn<'_> {
         }
         let client = session.client();
         if let Some(worker) = self.server.workers.all().get(client.worker()) {
-            let (client, reply, unfinished) = (client.id(), bytes, None);
+            let client = client.id();
+            let reply = bytes;
+            let unfinished = None;
             let done = JobDone { client, reply, depends, unfinished, may_retry };
             worker.send(Message::Done(done));
         }
@@ -310,7 +312,8 @@ impl Turn<'_> {
 
 /// Whether a waiting command may write a locked key, such as the destination of `BLMOVE`.
 fn is_locked_out(state: &mut State, waiter: &Waiter) -> bool {
-    let (args, locks) = (waiter.request.args(), state.locks());
+    let args = waiter.request.args();
+    let locks = state.locks();
     locks.are_held()
         && registry::resolve(&args).is_some_and(|it| locks.delay(it.keys_to_write(args)))
 }
@@ -321,7 +324,8 @@ mod tests {
 
     #[test]
     fn a_pause_of_the_thread_interrupts_no_short_line() {
-        let (until, much_later) = (SERVING_TIME, Duration::from_secs(60));
+        let until = SERVING_TIME;
+        let much_later = Duration::from_secs(60);
         assert!(!Step { until, work: SERVED_TOGETHER - 1 }.is_over(much_later));
         assert!(Step { until, work: SERVED_TOGETHER }.is_over(much_later));
         assert!(!Step { until, work: SERVED_TOGETHER }.is_over(Duration::ZERO));

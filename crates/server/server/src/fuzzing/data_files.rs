@@ -31,7 +31,8 @@ const INPUTS_PER_SERVER: usize = 500;
 /// as it is checked last.
 pub fn rdb(bytes: &[u8]) -> usize {
     let Ok(mut snapshot) = RdbReader::open_base(bytes, LONGEST) else { return 0 };
-    let (mut packed, mut values) = (Vec::new(), 0);
+    let mut packed = Vec::new();
+    let mut values = 0;
     while let Ok(Some(item)) = snapshot.read() {
         let Item::Entry(entry) = item else { continue };
         let Value::Object(object) = &entry.value else { continue };
@@ -70,7 +71,9 @@ fn uses_of(value_type: ValueType) -> &'static str {
 pub fn aof(bytes: &[u8]) -> usize {
     let files = files_of_manifest(&String::from_utf8_lossy(bytes)).unwrap_or_default();
     assert!(files.iter().all(|name| !name.contains('/')));
-    let (mut commands, mut packed, mut count) = (Commands::new(bytes, 0), Vec::new(), 0);
+    let mut commands = Commands::new(bytes, 0);
+    let mut packed = Vec::new();
+    let mut count = 0;
     while let Ok(read @ 1..) = commands.read(&mut packed) {
         count += read;
     }
@@ -135,7 +138,8 @@ impl Destination {
     /// The commands that write keys, and then those that read and remove these keys. Other commands
     /// could reach the real disk or the network.
     fn writes_among(&self, packed: &[u8]) -> Vec<u8> {
-        let (mut writes, mut keys) = (Vec::new(), BTreeSet::new());
+        let mut writes = Vec::new();
+        let mut keys = BTreeSet::new();
         aryavarth_write_path::Commands::each(packed, |words, packed| {
             let Some(spec) = self.server.acl.commands.of_request(words) else { return };
             if spec.flags.contains(Flags::WRITE) && spec.accessed_keys(&words).next().is_some() {

@@ -34,7 +34,8 @@ pub fn lua(bytes: &[u8]) -> usize {
         code => code,
     };
     let Ok(script) = Script::new(code) else { return 0 };
-    let (words, mut output) = (OwnedRequest::of(parts), Vec::new());
+    let words = OwnedRequest::of(parts);
+    let mut output = Vec::new();
     let mut interpreter = Interpreter::new(MEMORY).expect("the memory is enough");
     let mut reply = Reply::new(&mut output, [Protocol::Two, Protocol::Three][bytes.len() % 2]);
     let outcome =

@@ -18,7 +18,8 @@ pub(super) enum End {
 
 /// Counts the replies in `bytes`.
 pub(super) fn replies(bytes: &[u8]) -> (usize, End) {
-    let (mut rest, mut count) = (bytes, 0);
+    let mut rest = bytes;
+    let mut count = 0;
     while !rest.is_empty() {
         rest = match reply(rest, 0) {
             Ok(rest) => rest,
@@ -32,7 +33,8 @@ pub(super) fn replies(bytes: &[u8]) -> (usize, End) {
 /// Removes a reply from the front.
 fn reply(bytes: &[u8], depth: usize) -> Result<&[u8], End> {
     let end = memmem::find(bytes, b"\r\n").ok_or(End::Cut)?;
-    let (line, rest) = (&bytes[..end], &bytes[end + 2..]);
+    let line = &bytes[..end];
+    let rest = &bytes[end + 2..];
     let text = std::str::from_utf8(line.get(1..).unwrap_or_default());
     let number = || text.ok().and_then(|text| text.parse::<i64>().ok()).ok_or(End::Malformed);
     let is = |right: bool| if right { Ok(rest) } else { Err(End::Malformed) };

@@ -81,7 +81,8 @@ impl Script {
         };
         let mut random = random(source);
         let longest = [3, 40, 1000, 100_000][random.usize(..4)];
-        let (mut cuts, mut at) = (Vec::new(), 0);
+        let mut cuts = Vec::new();
+        let mut at = 0;
         while at < bytes.len() {
             // Limits the number of pieces of a long script.
             at += 1 + random.usize(..longest) + bytes.len() / 200;

@@ -52,7 +52,8 @@ pub fn search(bytes: &[u8]) -> usize {
         )
         .expect("the index has no files");
     index.end_loading();
-    let (words, defaults) = (OwnedRequest::of(lines), Defaults::UNLIMITED);
+    let words = OwnedRequest::of(lines);
+    let defaults = Defaults::UNLIMITED;
     let requests = [Request::search, Request::aggregate]
         .map(|parse| parse(&schema, words.args(), defaults, &host));
     let found = requests.iter().flatten().flat_map(|it| index.search(it, Part::Whole, &host));

@@ -10,8 +10,10 @@ use futures_util::FutureExt;
 /// Receives messages that 0xFE separates, and echoes the data of each tunnel. Returns the number of
 /// sessions.
 pub fn tunnel(bytes: &[u8]) -> usize {
-    let (link, owner) = (Arc::<Link>::default(), Owner { worker: 0, client: ClientId(1) });
-    let (mut tunnels, mut sessions) = (Vec::new(), 0);
+    let link = Arc::<Link>::default();
+    let owner = Owner { worker: 0, client: ClientId(1) };
+    let mut tunnels = Vec::new();
+    let mut sessions = 0;
     for message in bytes.split(|byte| *byte == 0xFE) {
         // As on a follower, where a client may connect at any time.
         if message.is_empty() {

@@ -95,7 +95,8 @@ mod tests {
     fn each_job_of_a_reused_client_id_has_its_own_end() {
         static COMMAND: Spec = Spec::new("");
         let purpose = |may_write| Purpose { command: &COMMAND, class: Class::Long, may_write };
-        let (jobs, client) = (OpenJobs::default(), ClientId(1));
+        let jobs = OpenJobs::default();
+        let client = ClientId(1);
         let old = jobs.add(client, purpose(true));
         let before_reuse = jobs.writers();
         let new = jobs.add(client, purpose(false));

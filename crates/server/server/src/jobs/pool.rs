@@ -193,7 +193,8 @@ impl<T: Send + 'static> Pool<T> {
         state: &mut State<T>,
         perform: impl Fn(T) + Send + 'static,
     ) -> std::io::Result<()> {
-        let (kind, threads) = (state.schedule.kind, state.threads.get_or_insert_default());
+        let kind = state.schedule.kind;
+        let threads = state.threads.get_or_insert_default();
         let name = match kind.most {
             1 => kind.name.to_owned(),
             _ => format!("{}-{}", kind.name, threads.len()),

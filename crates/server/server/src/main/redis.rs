@@ -134,7 +134,8 @@ fn serve(mut arguments: RedisArguments) -> Result<()> {
     let pid_file = config.pidfile.clone().or(usual_pid_file);
     // In the background, standard output only notifies the parent that the server is ready.
     let console = if is_in_background { Console::Stderr } else { Console::Stdout };
-    let (log_ready, has_logfile) = (ready_message(&config), config.logfile.is_some());
+    let log_ready = ready_message(&config);
+    let has_logfile = config.logfile.is_some();
     let outcome = super::serve(config, &sources, Start::Resume, console, |running| {
         if let Some(path) = &pid_file {
             write_pid(path);

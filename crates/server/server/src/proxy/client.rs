@@ -106,7 +106,8 @@ async fn forward_within(
 /// Ends some time after a shard has got another leader. A frozen leader keeps its connections open.
 async fn await_successor(member: &Member, shard: ShardId, leader: NodeId) {
     // This node may not know yet that `leader` leads.
-    let (earlier, mut unreplaced) = (member.leader_of(shard), Instant::now());
+    let earlier = member.leader_of(shard);
+    let mut unreplaced = Instant::now();
     while unreplaced.elapsed() < member.timing().of(FORMER_LEADER_TIMEOUT) {
         tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
         if member.leader_of(shard).is_none_or(|known| known == leader || Some(known) == earlier) {

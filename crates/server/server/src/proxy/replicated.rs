@@ -126,14 +126,16 @@ impl Followed {
 
 impl Leadership {
     pub fn new(cluster: &Clustered) -> Leadership {
-        let (shards, views) = (Arc::clone(&cluster.shards), Arc::clone(&cluster.views));
+        let shards = Arc::clone(&cluster.shards);
+        let views = Arc::clone(&cluster.views);
         Leadership { shards, views, timing: cluster.timing, last_lease: Mutex::default() }
     }
 
     /// The term in which this node serves clients as the leader. A short time without a lease, as
     /// during a slow sync, does not end it.
     pub fn term(&self) -> Option<Term> {
-        let (local, now) = (self.shards.of(SHARD), clock::monotonic());
+        let local = self.shards.of(SHARD);
+        let now = clock::monotonic();
         if let Some(lease) = local.lease() {
             *self.last_lease.lock() = Some((lease.term, now));
             return Some(lease.term);

@@ -182,7 +182,8 @@ pub(super) struct Received<'b> {
 pub(super) fn decode(body: &[u8]) -> Option<Received<'_>> {
     let (&[version, flags], mut rest) = body.split_first_chunk()?;
     let protocol = if version == 3 { Protocol::Three } else { Protocol::Two };
-    let (mut database, mut user) = (Database::FIRST, None);
+    let mut database = Database::FIRST;
+    let mut user = None;
     if flags & HAS_DATABASE != 0 {
         let (number, after) = rest.split_first_chunk()?;
         (database, rest) = (Database(u16::from_le_bytes(*number)), after);
@@ -216,7 +217,8 @@ mod tests {
         };
         let body = encode(&forwarded);
         let received = |database, user| {
-            let (protocol, requests) = (Protocol::Three, &b"PING\r\n"[..]);
+            let protocol = Protocol::Three;
+            let requests = &b"PING\r\n"[..];
             Some(Received { protocol, database, user, condition: None, requests })
         };
         assert_eq!(decode(&body[1..]), received(Database::FIRST, Some(b"ann")));

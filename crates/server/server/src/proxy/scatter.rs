@@ -50,7 +50,9 @@ pub(crate) async fn gather(
     }
     let mut total = 0;
     let mut values: Vec<Vec<u8>> = vec![null(protocol).to_vec(); keys];
-    let (mut refused, mut done, mut charge) = (None, 0, server.data.charge(Sender::Client));
+    let mut refused = None;
+    let mut done = 0;
+    let mut charge = server.data.charge(Sender::Client);
     while let Some(answer) = asked.join_next().await {
         let Ok((reply, places)) = answer else { return GARBLED.to_vec() };
         if reply.first() == Some(&b'-') {

@@ -140,8 +140,10 @@ impl Renewal<'_> {
 
     /// Replaces the old files. Returns the path and the length of the base.
     pub fn finish(self) -> io::Result<(PathBuf, u64)> {
-        let (all, config) = (&self.all, self.all.config);
-        let (old, length) = (all.files_in_folder()?, fs::metadata(&self.base)?.len());
+        let all = &self.all;
+        let config = self.all.config;
+        let old = all.files_in_folder()?;
+        let length = fs::metadata(&self.base)?.len();
         let is_foreign = |file: &PathBuf| has_data(file) && !own_files::is_own(config, file);
         if config.keep_replaced_data == Switch::Yes && old.iter().any(is_foreign) {
             let name = all.manifest.strip_prefix(&config.dir).map_err(io::Error::other)?;
@@ -203,7 +205,8 @@ impl Appended {
 /// left zeros.
 pub(super) fn is_appended_here(path: &Path) -> bool {
     let walk = || -> io::Result<bool> {
-        let (mut file, mut line) = (BufReader::new(File::open(path)?), Vec::new());
+        let mut file = BufReader::new(File::open(path)?);
+        let mut line = Vec::new();
         loop {
             line.clear();
             file.by_ref().take(64).read_until(b'\n', &mut line)?;
@@ -227,7 +230,8 @@ mod tests {
     #[test]
     fn a_cut_file_is_our_own_but_not_one_that_a_redis_has_continued() {
         let folder = tempfile::tempdir().unwrap();
-        let (path, command) = (folder.path().join("a.1.incr.aof"), b"*1\r\n$7\r\nFLUSHDB\r\n");
+        let path = folder.path().join("a.1.incr.aof");
+        let command = b"*1\r\n$7\r\nFLUSHDB\r\n";
         let mut appended = Appended { file: File::create(&path).unwrap(), length: 0 };
         (0..2).for_each(|_| appended.append(command).unwrap());
         let whole = fs::read(&path).unwrap();

@@ -257,7 +257,8 @@ mod tests {
             [b"REDIS0012\xfc", &deadline[..], kind, b"\x01k", value, b"\xff", &[0; 8]].concat();
         let reader = || RdbReader::open(&file[..], value.len() * 3 / 4).unwrap();
         assert!(commands_for(reader().read().unwrap().unwrap()).is_err());
-        let (mut reader, mut commands) = (reader().in_pieces(tempfile::tempfile), Vec::new());
+        let mut reader = reader().in_pieces(tempfile::tempfile);
+        let mut commands = Vec::new();
         while let Some(item) = reader.read().unwrap() {
             for command in commands_for(item).unwrap() {
                 aryavarth_write_path::Commands::each(&command.packed(), |words, _| {
@@ -330,7 +331,8 @@ mod tests {
             (Object::Hash(names().map(field).collect()), "HSET"),
         ] {
             let commands = commands_of(&object);
-            let (first, last) = (&commands[0], &commands[commands.len() - 1]);
+            let first = &commands[0];
+            let last = &commands[commands.len() - 1];
             assert_eq!(first[..3], [&b"RESTORE"[..], b"k", b"0"]);
             assert_eq!(last.join(&b' '), format!("PEXPIREAT k {DEADLINE}").as_bytes());
             let mut found = match rdb::decode(&first[3], usize::MAX).unwrap() {

@@ -167,7 +167,8 @@ fn further_advice(config: &Config, is_seed: bool) -> String {
 }
 
 fn refusal(files: Files, role: Role, names: &str, folder: &Path) -> String {
-    let (store, list) = (folder.display(), folder.join(LIST));
+    let store = folder.display();
+    let list = folder.join(LIST);
     let forget = format!("remove {}", list.display());
     let start = "the store and the files beside it have diverged";
     if matches!(files, Files::Removed | Files::PartlyRemoved) {
@@ -237,10 +238,13 @@ struct Inspection<'a> {
 impl Inspection<'_> {
     /// The state of the files, and those that have changed.
     fn files(&mut self) -> io::Result<(Files, Vec<PathBuf>)> {
-        let (config, dump) = (self.config, dump_path(self.config));
-        let (append_only, all) = (AppendOnly::of(config), files_with_data(config));
+        let config = self.config;
+        let dump = dump_path(self.config);
+        let append_only = AppendOnly::of(config);
+        let all = files_with_data(config);
         let choice = Choice::of(config, self.sources);
-        let (mut state, mut changed) = (Files::Unchanged, Vec::new());
+        let mut state = Files::Unchanged;
+        let mut changed = Vec::new();
         for file in &all {
             let is_chosen = self.role == Role::Node || is_chosen(config, choice, file);
             let own = if is_chosen { self.file(file, choice)? } else { Files::Unchanged };
@@ -373,7 +377,8 @@ impl Inspection<'_> {
 
 /// Notes that the server continues beside the present files, of which it has just read `loaded`.
 pub(super) fn note_files(config: &Config, sources: &Sources, loaded: &[PathBuf]) {
-    let (files, dump) = (files_with_data(config), dump_path(config));
+    let files = files_with_data(config);
+    let dump = dump_path(config);
     let is_chosen = |file: &PathBuf| match Choice::of(config, sources) {
         _ if config.cluster == Switch::Yes => true,
         _ if !loaded.is_empty() => (*file == dump) == loaded.contains(&dump),

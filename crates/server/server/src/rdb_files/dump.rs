@@ -175,7 +175,8 @@ impl Dump {
         let (name, mark) = self.header.setting();
         let own = [("redis-ver", REDIS_VERSION), ("redis-bits", "64"), (name, &mark)];
         let settings = [&own, settings].concat();
-        let (mut writer, mut keys) = (RdbWriter::begin(to, format, &settings)?, 0);
+        let mut writer = RdbWriter::begin(to, format, &settings)?;
+        let mut keys = 0;
         writer.catalog(&self.catalog)?;
         for (database, keyspace) in &self.databases {
             for (number, key) in self.keys(keyspace, ALL_SLOTS).enumerate() {

@@ -51,7 +51,8 @@ pub(super) fn check_room(directory: &Path, needed: u64) -> io::Result<()> {
     let kept = kept_stores(directory)?;
     let free = space::free_space(directory);
     let (problem, surplus) = if needed > free {
-        let (needed, free) = (space::mebibytes(needed), space::mebibytes(free));
+        let needed = space::mebibytes(needed);
+        let free = space::mebibytes(free);
         (format!("loading them needs at least {needed}, while the volume has {free} free"), 1)
     } else if kept.len() >= MAX_KEPT {
         (format!("{} earlier stores are kept already", kept.len()), kept.len() + 1 - MAX_KEPT)

@@ -129,7 +129,8 @@ mod tests {
 
     #[test]
     fn a_client_of_another_machine_copies_only_to_the_folder_of_backups() {
-        let (scratch, mut config) = (tempfile::tempdir().unwrap(), Config::default());
+        let scratch = tempfile::tempdir().unwrap();
+        let mut config = Config::default();
         config.dir = scratch.path().join("data");
         let address = ([10, 0, 0, 1], 1).into();
         let client = Origin::Network { peer: address, local: address };

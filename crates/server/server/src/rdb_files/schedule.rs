@@ -218,8 +218,10 @@ pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
         server.checkpoints.begin_next();
         return save(server, AtShutdown::Continue);
     }
-    let (config, final_save) = (server.config.current(), server.checkpoints.final_save());
-    let (dump, keeps_append_only) = (dump_path(&config), own_files::keeps_append_only(&config));
+    let config = server.config.current();
+    let final_save = server.checkpoints.final_save();
+    let dump = dump_path(&config);
+    let keeps_append_only = own_files::keeps_append_only(&config);
     let noted = own_files::update_list(&config, |known| {
         known.continue_with(instances::names(&config));
         known.note_if_sent(&dump)?;

@@ -146,7 +146,8 @@ impl Checkpoints {
 
     /// Number of changes that the RDB file lacks. That of another store may have a higher sequence.
     pub fn unsaved_changes(&self, data: &Data) -> u64 {
-        let (saved, last) = (self.saved.load(Ordering::Relaxed), data.last_version());
+        let saved = self.saved.load(Ordering::Relaxed);
+        let last = data.last_version();
         let unchanged = bookkeeping::unchanged(data);
         let saved = if unchanged.contains(&saved) { unchanged.end.min(last.0) } else { saved };
         last.0.abs_diff(saved).saturating_add(self.unlogged_changes())

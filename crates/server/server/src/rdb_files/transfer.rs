@@ -100,7 +100,8 @@ pub(crate) fn start_transfer(
     write: impl FnOnce(&Arc<Server>, &Client, Pieces<'_>) + Send + 'static,
 ) -> io::Result<Transfer> {
     let (pieces, receiver) = sync_channel(AHEAD);
-    let (server, client) = (Arc::clone(server), Arc::clone(client));
+    let server = Arc::clone(server);
+    let client = Arc::clone(client);
     std::thread::Builder::new().name("aryavarth-send".to_owned()).spawn(move || {
         let to =
             Pieces { server: &server, client: &client, pieces: Some(pieces), next: Vec::new() };

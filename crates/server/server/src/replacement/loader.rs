@@ -87,7 +87,8 @@ impl<'s> Loader<'s> {
         packed: &[u8],
         mut offset_of: impl FnMut(&Self, Args<'_>) -> u64,
     ) -> CommandResult {
-        let (mut outcome, mut length) = (Ok(()), 0);
+        let mut outcome = Ok(());
+        let mut length = 0;
         Commands::each(packed, |words, packed| {
             length += packed.len();
             if outcome.is_ok() {
@@ -127,7 +128,8 @@ impl<'s> Loader<'s> {
     }
 
     fn select(&mut self, number: &[u8], offset: u64) -> CommandResult {
-        let (databases, number) = (self.server.data.databases(), integer::parse_i64(number));
+        let databases = self.server.data.databases();
+        let number = integer::parse_i64(number);
         self.database = number.and_then(|number| databases.find(number)).ok_or_else(|| {
             CommandError::new(format!(
                 "ERR the new data has database {}, which this server lacks: raise `databases`",

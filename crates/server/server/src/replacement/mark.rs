@@ -148,7 +148,8 @@ pub(super) fn replace(
 ) -> CommandResult {
     match &server.cluster {
         Some(cluster) => {
-            let (old, new) = (old.map(Mark::text), new.map(Mark::text));
+            let old = old.map(Mark::text);
+            let new = new.map(Mark::text);
             topology_settings::replace(cluster, REPLACEMENT_SETTING, old, new)?;
         }
         None => replace_stored(&server.data, &server.loading, old, new)?,

@@ -143,7 +143,8 @@ fn mark_committed(server: &Arc<Server>, staging: &Staging) -> CommandResult {
 fn check_room(data: &Data, staging: &Staging) -> CommandResult {
     let is_recorded_here = data.change_stream().is_some() && !data.is_sharded();
     let recorded = if is_recorded_here { staging.total_bytes() } else { 0 };
-    let (needed, free) = (staging.longest_command() + recorded, data.disk_space()?.free);
+    let needed = staging.longest_command() + recorded;
+    let free = data.disk_space()?.free;
     if needed <= free {
         return Ok(());
     }

@@ -79,7 +79,8 @@ impl ServerContext<'_, '_> {
         if self.turn.server.notifier.monitors().are_any() {
             observers::show_script(self, args);
         }
-        let (start, mark) = (reply.buffer().len(), reply.mark());
+        let start = reply.buffer().len();
+        let mark = reply.mark();
         let is_usual = !are_long([args]) && !self.session.waiting().has_fetched();
         let mut result =
             if is_usual { self.call(args, reply) } else { self.call_or_move(args, reply) };
@@ -96,7 +97,8 @@ impl ServerContext<'_, '_> {
             result = long_commands::start(self, args, reply);
         }
         if result.is_ok() && !reply.is_cut() && !self.has_whole_reply(&reply.buffer()[start..]) {
-            let (client, command) = (self.session.client().id().0, self.spec.full_name);
+            let client = self.session.client().id().0;
+            let command = self.spec.full_name;
             tracing::error!(client, command, "closed: a stored value is malformed");
             self.session.close();
             result = Err(WRONG_LENGTH);
@@ -124,7 +126,8 @@ impl ServerContext<'_, '_> {
     pub(crate) fn call(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         let result = match self.handler {
             Handler::Data(handler) if self.spec.flags.contains(Flags::WRITE) => {
-                let (mark, mut context) = (reply.mark(), self.data());
+                let mark = reply.mark();
+                let mut context = self.data();
                 context.begin(args)?;
                 // Otherwise the command's own copy displaces the reply, and a large element could never be popped.
                 let result =

@@ -128,7 +128,8 @@ impl Detached {
         if let Source::Leader(term) = self.source {
             private.lock().lead(term);
         }
-        let (cold_reads, touched) = (ColdReads::default(), TouchedQueues::default());
+        let cold_reads = ColdReads::default();
+        let touched = TouchedQueues::default();
         let mut turn = Turn::new(
             server,
             server.stats.of_scripts(),

@@ -115,7 +115,8 @@ impl EarlierWrites {
             return 0;
         }
         let Some(cluster) = self.data.cluster() else { return 0 };
-        let (mark, begun) = (Mark::now(cluster), clock::monotonic());
+        let mark = Mark::now(cluster);
+        let begun = clock::monotonic();
         let feed = &self.feed;
         // A replica that comes later gets these writes with its snapshot.
         let offset = (copies == Copies::Anywhere).then(|| feed.changed_until());

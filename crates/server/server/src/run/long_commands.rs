@@ -80,7 +80,8 @@ impl LongCommand {
     }
 
     fn run_once(&mut self, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
-        let (mut lock, start) = (None, reply.mark());
+        let mut lock = None;
+        let start = reply.mark();
         if self.writes() {
             lock = Some(self.lock(server)?);
             self.detached.snapshot = Some(server.data.snapshot()?);
@@ -116,7 +117,8 @@ impl LongCommand {
 
     /// Whether the command may write. Some do so only with an option, as `SORT` with `STORE`.
     fn writes(&self) -> bool {
-        let (spec, args) = (self.detached.spec, self.request.args());
+        let spec = self.detached.spec;
+        let args = self.request.args();
         let only_reads = !spec.key_specs.is_empty()
             && spec.accessed_keys(&args).all(|key| key.flags.contains(KeyFlags::RO));
         spec.may_write() && !spec.is_about_server && !only_reads

@@ -52,11 +52,13 @@ fn send(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     if cx.session.sender().is_trusted() || notifier.is_congested() {
         return;
     }
-    let (client, command) = (cx.session.client(), cx.spec.full_name);
+    let client = cx.session.client();
+    let command = cx.spec.full_name;
     cx.after = match std::mem::replace(&mut cx.after, After::Nothing) {
         // `EXEC` follows its commands, which the job has yet to run.
         After::Job(job) if cx.spec.special == Special::Exec => {
-            let (client, request) = (Arc::clone(client), OwnedRequest::copy(args));
+            let client = Arc::clone(client);
+            let request = OwnedRequest::copy(args);
             After::Job(Box::new(move |server, reply| {
                 let result = job(server, reply);
                 let line =
@@ -80,7 +82,8 @@ pub(crate) fn remember_reads(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     let Some(mode) = cx.session.tracking() else { return };
     if mode.remembers() && spec.flags.contains(Flags::READONLY) && !spec.key_specs.is_empty() {
         let server = cx.server();
-        let (client, most) = (cx.session.client().id(), server.config.hot().tracked_keys());
+        let client = cx.session.client().id();
+        let most = server.config.hot().tracked_keys();
         let keys = spec.key_names(&args);
         server.notifier.send(server.notifier.tracking().remember(client, keys, most));
     }

@@ -193,7 +193,8 @@ impl Invocation<'_> {
         let place = (&**cx.server(), cx.turn.access.thread);
         cx.data().see_uncommitted();
         cx.atomically(reply, |cx, reply| {
-            let (database, start) = (cx.session.database(), reply.buffer().len());
+            let database = cx.session.database();
+            let start = reply.buffer().len();
             let mut host = ScriptHost::new(cx, self, running);
             let outcome = self.program.run(place, (self.args, self.keys), &mut host, reply)?;
             let result = host.finish(outcome, &reply.buffer()[start..]);

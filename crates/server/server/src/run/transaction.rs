@@ -65,7 +65,8 @@ pub(crate) fn watch(
     keys: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (database, keyspace) = (cx.turn.access.database, cx.turn.access.keyspace.number());
+    let database = cx.turn.access.database;
+    let keyspace = cx.turn.access.keyspace.number();
     let passed = cx.session.waiting().passed_by_watch();
     for (number, key) in keys.iter().enumerate().skip(passed) {
         if number == passed + WATCHED_AT_ONCE {
@@ -132,7 +133,8 @@ pub(crate) fn run(
         // Before the watched keys are checked: they change if the log refuses earlier writes.
         cx.data().limits().make_room_for(transaction.memory());
     }
-    let (watched, flag) = (cx.session.watched(), cx.session.watch_flag());
+    let watched = cx.session.watched();
+    let flag = cx.session.watch_flag();
     let are_unchanged = are_unchanged(&cx.server().data, watched, flag, cx.turn.access.now());
     let may_run_again = transaction.has_script()
         || cx.turn.access.attempt.is_running()
@@ -306,7 +308,8 @@ fn run_each(
     if transaction.has(Flags::ADMIN) {
         cx.data().work().outlive_client();
     }
-    let (mut may_have_changed_users, mut elements) = (false, 0);
+    let mut may_have_changed_users = false;
+    let mut elements = 0;
     reply.array(transaction.commands().len());
     for (spec, args) in transaction.commands() {
         if elements > MAX_ELEMENTS_ON_WORKER && cx.turn.access.thread == Thread::WorkerInMovableUnit

@@ -48,7 +48,8 @@ impl<'s> Turn<'s> {
         cold_reads: &'s ColdReads,
         touched: &'s TouchedQueues,
     ) -> Turn<'s> {
-        let (began, stats) = (clock::monotonic(), server.stats.worker(worker));
+        let began = clock::monotonic();
+        let stats = server.stats.worker(worker);
         let clock = match server.replica.refuses_writes() && !sender.is_trusted() {
             true => ReadClock::Running,
             false => ReadClock::Expiry,

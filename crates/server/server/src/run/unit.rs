@@ -163,7 +163,8 @@ impl<'s> Unit<'s> {
 impl ServerContext<'_, '_> {
     /// The catalog as the unit sees it. A request on a worker waits while its libraries are loaded.
     pub(crate) fn catalog(&mut self) -> Result<Arc<Catalog>, CommandError> {
-        let (server, may_wait) = (self.server(), self.may_run_again_on_worker());
+        let server = self.server();
+        let may_wait = self.may_run_again_on_worker();
         match self.turn.unit.catalog() {
             Some(own) => Ok(Arc::clone(own)),
             None if may_wait => server.loaded_catalog()?.ok_or(Needs::Catalog.into()),

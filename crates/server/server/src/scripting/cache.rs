@@ -71,7 +71,8 @@ impl ScriptCache {
     /// # Errors
     /// If loaded scripts take too much memory.
     pub fn add(&mut self, script: &Arc<Script>, reason: Reason, limit: usize) -> Result<(), Full> {
-        let (sha, bytes) = (script.sha(), memory(script));
+        let sha = script.sha();
+        let bytes = memory(script);
         if self.keeps(sha, reason) {
             return Ok(());
         }
@@ -137,7 +138,9 @@ mod tests {
 
     #[test]
     fn unused_scripts_of_eval_make_way() {
-        let (mut cache, used, loaded) = (ScriptCache::default(), script(0), script(1));
+        let mut cache = ScriptCache::default();
+        let used = script(0);
+        let loaded = script(1);
         cache.add(&used, Reason::Evaluated, 256 << 20).unwrap();
         cache.add(&loaded, Reason::Evaluated, 256 << 20).unwrap();
         cache.add(&loaded, Reason::Loaded, 256 << 20).unwrap();
@@ -157,7 +160,8 @@ mod tests {
             let text = format!("return {number} --{}", "x".repeat(1 << 20));
             Arc::new(Script::new(text.as_bytes()).unwrap())
         };
-        let (mut cache, limit) = (ScriptCache::default(), 32 << 20);
+        let mut cache = ScriptCache::default();
+        let limit = 32 << 20;
         for number in 0..20 {
             cache.add(&long(number), Reason::Evaluated, limit).unwrap();
         }

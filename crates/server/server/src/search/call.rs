@@ -23,8 +23,10 @@ pub(crate) fn call_of(
     cx: &mut ServerContext<'_, '_>,
     definition: &Definition,
 ) -> Result<Call, CommandError> {
-    let (data, queue_id) = (&*cx.server().data, cx.call.queue_id);
-    let (began, server) = (clock::monotonic(), Arc::clone(cx.server()));
+    let data = &*cx.server().data;
+    let queue_id = cx.call.queue_id;
+    let began = clock::monotonic();
+    let server = Arc::clone(cx.server());
     let holds_keys = cx.mode == Mode::Transaction;
     // A transaction or script runs in its own turn, so `read_at` is its start.
     let delays_since = if holds_keys { cx.turn.read_at } else { began };
@@ -65,7 +67,8 @@ fn copy_uncommitted(
     definition: &Definition,
 ) -> CommandResult {
     let mut charge = cx.server().data.charge(call.sender);
-    let (schema, mut has_room) = (&definition.schema, true);
+    let schema = &definition.schema;
+    let mut has_room = true;
     cx.queue().each_uncommitted(|write| {
         if write.keyspace == ELEMENTS.number || schema.covers(write.key) {
             let length = if let Effect::Set { value, .. } = write.effect { value.len() } else { 0 };

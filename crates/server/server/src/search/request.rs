@@ -181,8 +181,8 @@ pub(crate) fn ask_shards(
     let Some(leaders) = Leaders::of(server, DuringSearch(host)) else { return Ok(None) };
     let entry = catalog::encode(&[catalog::Entry::Index(definition.to_entry())]);
     let start = cmd("FT._PART").arg(entry).number(words.len() as u64);
-    let (command, deadline) =
-        (words.iter().fold(start, Command::arg), clock::monotonic() + LEADER_TIMEOUT);
+    let command = words.iter().fold(start, Command::arg);
+    let deadline = clock::monotonic() + LEADER_TIMEOUT;
     loop {
         let replies = leaders.ask_each_once(&command, Database::FIRST);
         host.check().map_err(command_error)?;

@@ -54,8 +54,9 @@ impl Failovers {
         let from = member.leader_of(SHARD).ok_or(NO_LEADER)?;
         let pending = Arc::<Pending>::default();
         self.newest.replace(Arc::downgrade(&pending));
-        let (server, own, result) =
-            (Arc::clone(&self.server), Arc::clone(node), Arc::clone(&pending));
+        let server = Arc::clone(&self.server);
+        let own = Arc::clone(node);
+        let result = Arc::clone(&pending);
         tasks::begin(node.handle(), async move {
             let done = hand_over(&own, &member, from).await;
             server.diagnostics.event_log().change(&change, Outcome::from(&done));
@@ -67,7 +68,8 @@ impl Failovers {
 
 /// Returns when this node knows another leader than `from`.
 async fn hand_over(node: &ClusterNode, member: &Member, from: NodeId) -> Result<(), String> {
-    let (until, mut answer) = (Instant::now() + TIMEOUT, None);
+    let until = Instant::now() + TIMEOUT;
+    let mut answer = None;
     while member.leader_of(SHARD).is_none_or(|leader| leader == from) {
         match answer {
             Some(Ok(())) if Instant::now() >= until => break,

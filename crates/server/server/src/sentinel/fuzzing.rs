@@ -21,9 +21,11 @@ pub(crate) fn converse(bytes: &[u8], password: Option<&str>) -> Vec<u8> {
     let (mut client, socket) = UnixStream::pair().expect("the system has sockets");
     client.set_nonblocking(true).and(socket.set_nonblocking(true)).expect("they are open");
     let socket = Socket::Unix(mio::net::UnixStream::from_std(socket));
-    let (mut now, mut output) = (Duration::ZERO, Vec::new());
+    let mut now = Duration::ZERO;
+    let mut output = Vec::new();
     let mut connection = Connection::new(socket, Session::new(1, Ipv4Addr::LOCALHOST.into()), now);
-    let (names, failed_logins) = (&MasterName::usual(), &FailedLogins::default());
+    let names = &MasterName::usual();
+    let failed_logins = &FailedLogins::default();
     let mut announcer = Announcer::default();
     for (piece, leader) in bytes.chunks(97).zip((1..=3).cycle()) {
         client.write_all(piece).expect("the earlier pieces were read");

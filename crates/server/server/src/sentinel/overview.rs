@@ -58,7 +58,8 @@ impl Overview {
         shard: ShardId,
         authority: Authority,
     ) -> Option<Overview> {
-        let (topology, myself) = (view.topology.as_deref()?, view.myself?);
+        let topology = view.topology.as_deref()?;
+        let myself = view.myself?;
         let instance = |node: &Node, address: Address| Instance {
             id: NodeName::of(topology.cluster(), node.id),
             address,

@@ -216,7 +216,8 @@ impl Session {
             return Some("default".to_owned());
         }
         let (user, digest) = self.credentials.as_ref()?;
-        let (is_right, digits) = (failovers.operator(user, digest).is_some(), digest.to_string());
+        let is_right = failovers.operator(user, digest).is_some();
+        let digits = digest.to_string();
         let attempt = Attempt { address: self.address, user, password: digits.as_bytes() };
         self.repeat_at =
             env.failed_logins.wait(&attempt, env.now, &mut self.login_error, || is_right);
@@ -231,7 +232,9 @@ impl Session {
             Some(b"3") => Protocol::Three,
             Some(_) => return Err("NOPROTO unsupported protocol version".to_owned()),
         };
-        let (mut at, mut login, mut name) = (1, None, None);
+        let mut at = 1;
+        let mut login = None;
+        let mut name = None;
         while let Some(option) = args.get(at) {
             if args.is(at, "AUTH") && at + 2 < args.len() {
                 login = Some((&args[at + 1], &args[at + 2]));

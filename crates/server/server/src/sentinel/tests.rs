@@ -122,7 +122,8 @@ struct Port {
 
 impl Port {
     fn new(overview: Overview) -> Port {
-        let (names, failed_logins) = (MasterName::usual(), FailedLogins::default());
+        let names = MasterName::usual();
+        let failed_logins = FailedLogins::default();
         Port { overview, names, password: None, failed_logins }
     }
 
@@ -258,9 +259,11 @@ fn serve(connection: &mut Connection, port: &Port) -> NextTurn {
 
 #[test]
 fn a_client_that_reads_no_replies_is_not_read_and_loses_none() {
-    let (port, (mut connection, mut client)) = (Port::new(overview(1, &[])), connected());
+    let port = Port::new(overview(1, &[]));
+    let (mut connection, mut client) = connected();
     let requests = "PING\r\n".repeat(1000);
-    let (mut sent, mut received) = (0, Vec::new());
+    let mut sent = 0;
+    let mut received = Vec::new();
     loop {
         match client.write(&requests.as_bytes()[sent % 6..]) {
             Ok(length) => sent += length,
@@ -283,7 +286,8 @@ fn a_client_that_reads_no_replies_is_not_read_and_loses_none() {
 
 #[test]
 fn a_long_request_and_unread_events_end_the_connection() {
-    let (port, (mut connection, mut client)) = (Port::new(overview(1, &[])), connected());
+    let port = Port::new(overview(1, &[]));
+    let (mut connection, mut client) = connected();
     let word = format!("$1000\r\n{}\r\n", "x".repeat(1000));
     let _ = client.write(format!("*100\r\n{}", word.repeat(20)).as_bytes()).unwrap();
     assert_eq!(serve(&mut connection, &port), NextTurn::Never);

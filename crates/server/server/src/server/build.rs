@@ -75,15 +75,18 @@ pub(crate) fn build(
         Some(_) => Databases::open_in_cluster(&store, config.databases)?,
         None => Databases::open(&store, config.databases)?,
     });
-    let (loading, observed) = (Arc::<Loading>::default(), write_queues.observed());
+    let loading = Arc::<Loading>::default();
+    let observed = write_queues.observed();
     let changes = open_changes(&store, &databases, &config, observed, &loading)?;
     let replicated =
         cluster.as_ref().filter(|_| config.mode() == Mode::Replicated).map(Replicated::new);
-    let (run_id, search) = (random_id()?, Indexer::new(&store));
+    let run_id = random_id()?;
+    let search = Indexer::new(&store);
     let feed = Feed::new(store.clone(), Arc::clone(&databases), observed, run_id.clone());
-    let (shared, stats) =
-        (SharedState::new(&config), Stats::new(worker_count(&config), commands.count()));
-    let (config, cluster) = (Arc::new(LiveConfig::new(config, sources)), cluster.map(Arc::new));
+    let shared = SharedState::new(&config);
+    let stats = Stats::new(worker_count(&config), commands.count());
+    let config = Arc::new(LiveConfig::new(config, sources));
+    let cluster = cluster.map(Arc::new);
     let data = aryavarth_keyspace::Parts {
         config: Arc::clone(&config),
         store,
@@ -93,7 +96,8 @@ pub(crate) fn build(
         memory: Arc::new(ClientMemory::new(process::usable_memory())),
         changes,
     };
-    let (workers, replica) = (Arc::default(), Arc::<Replica>::default());
+    let workers = Arc::default();
+    let replica = Arc::<Replica>::default();
     data.write_queues.observed().set_stamper(Arc::clone(&replica.ledger) as Arc<dyn Stamper>);
     let notifier = Notifier::new(&data, Arc::clone(&workers));
     notifier.set_events(config.current().notify_keyspace_events);

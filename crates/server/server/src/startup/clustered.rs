@@ -105,7 +105,8 @@ pub(crate) fn create_write_queues(
 ) -> (WriteQueues, CompletionTask) {
     let (completion_task, completions) = CompletionTask::new();
     let log = |shard: ShardId| {
-        let (shards, completions) = (Arc::clone(shards), completions.clone());
+        let shards = Arc::clone(shards);
+        let completions = completions.clone();
         let log = RaftLog::new(QueueId::of(shard), shards, completions, Arc::clone(metrics));
         Arc::new(log) as Arc<dyn Log>
     };

@@ -28,7 +28,8 @@ pub(crate) fn await_client_migration(cluster: Option<&Clustered>, stats: &Stats)
         return;
     }
     let begun = clock::monotonic();
-    let (mut seen, mut since) = (stats.counts().received, begun);
+    let mut seen = stats.counts().received;
+    let mut since = begun;
     while clock::monotonic() < (since + SILENCE).min(begun + DEPARTURE) {
         std::thread::sleep(SILENCE / 10);
         let now_received = stats.counts().received;

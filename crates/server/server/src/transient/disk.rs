@@ -58,7 +58,8 @@ impl State {
 impl TransientDisk {
     /// A disk for a store in `directory`, which is an absolute path.
     pub fn new(real: Arc<dyn Disk>, directory: &Path, place: Place) -> TransientDisk {
-        let (directory, folder) = (directory.to_owned(), directory.join(SEGMENTS));
+        let folder = directory.join(SEGMENTS);
+        let directory = directory.to_owned();
         let Storage { disk: real, files: memory } = match &place {
             Place::Volume(volume) => Storage::in_directory(real, volume),
             Place::Memory => Storage::unlimited(real),

@@ -212,7 +212,8 @@ impl Connection {
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Arrived::Nothing,
             Err(error) => {
-                let (client, address) = (self.client().id().0, self.client().origin().peer());
+                let client = self.client().id().0;
+                let address = self.client().origin().peer();
                 if self.socket.is_handshaking() {
                     tracing::debug!(client, address, %error, "TLS handshake failed");
                     self.end("TLS handshake failed");

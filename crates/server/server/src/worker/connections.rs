@@ -303,7 +303,8 @@ impl Connections {
 
 /// Logs and counts a client that is disconnected because it reads its replies too slowly.
 pub(super) fn note_output_limit(clients: &Clients, connection: &Connection, why: &str) {
-    let (client, pending) = (connection.client().id().0, connection.output.pending());
+    let client = connection.client().id().0;
+    let pending = connection.output.pending();
     tracing::warn!(client, pending, "closed: output buffer limit ({why})");
     clients.note(ConnectionEvent::OverOutputLimit);
 }

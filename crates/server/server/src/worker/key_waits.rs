@@ -130,9 +130,12 @@ impl Worker {
             return;
         }
         let connection = &self.connections.slab[token];
-        let (client, mut reply) = (connection.client().id(), Vec::new());
+        let client = connection.client().id();
+        let mut reply = Vec::new();
         write(&mut Reply::new(&mut reply, connection.session.protocol()));
-        let (depends, unfinished, may_retry) = (None, None, false);
+        let depends = None;
+        let unfinished = None;
+        let may_retry = false;
         self.finish_job(JobDone { client, reply, depends, unfinished, may_retry });
     }
 }

@@ -79,7 +79,8 @@ impl Worker {
     pub(super) fn finish_job(&mut self, mut done: JobDone) {
         if let Some(Unfinished { command, began, awaited, outcome, slow }) = done.unfinished {
             let now = clock::monotonic();
-            let (took, stats) = (now.saturating_sub(began), self.server.stats.worker(self.number));
+            let took = now.saturating_sub(began);
+            let stats = self.server.stats.worker(self.number);
             stats.ran(command, took, outcome);
             if let Some(Awaited { kind, read_at }) = awaited {
                 stats.waited(kind, now.saturating_sub(read_at), 1);
@@ -118,7 +119,8 @@ impl Worker {
         if done.may_retry {
             connection.output.note_retry();
         }
-        let (start, is_empty) = (connection.output.end(), done.reply.is_empty());
+        let start = connection.output.end();
+        let is_empty = done.reply.is_empty();
         connection.output.append(done.reply);
         if !connection.session.wants_reply() {
             connection.output.truncate(start);

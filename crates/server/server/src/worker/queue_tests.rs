@@ -114,7 +114,8 @@ fn replies_keep_their_order_and_a_pipeline_reads_its_own_writes() {
 
 #[test]
 fn a_write_that_waits_for_its_log_is_slow() {
-    let (sky, wait) = (Sky::default(), Duration::from_millis(30));
+    let sky = Sky::default();
+    let wait = Duration::from_millis(30);
     let server = server(&sky);
     let mut connection = ManualWorker::new(&server).unwrap();
     connection.ask(b"SET 0 a\r\n");
@@ -127,7 +128,8 @@ fn a_write_that_waits_for_its_log_is_slow() {
     );
     assert_eq!(connection.send(b"GET 0\r\n"), IdleState::Listening);
     ground.end();
-    let (writes, reads) = (server.stats.waits(Kind::Write), server.stats.waits(Kind::Read));
+    let writes = server.stats.waits(Kind::Write);
+    let reads = server.stats.waits(Kind::Read);
     assert_eq!((writes.count(), reads.count()), (1, 1));
     assert!(u128::from(writes.sum()) >= wait.as_nanos(), "{} ns", writes.sum());
     let slow = server.diagnostics.slow_log().newest(10);
@@ -149,7 +151,8 @@ fn commands_on_all_keys_see_what_was_written_to_every_queue() {
 fn a_transaction_stays_with_its_queue() {
     let lines = ["SET 0 a", "WATCH 1", "MULTI", "INCR 1", "DBSIZE", "INCR 1", "EXEC", "GET 1"];
     let queued = "+QUEUED";
-    let (first, rest) = (answers(&lines), ["+OK", "+OK", "+OK", queued, queued, queued, "*3"]);
+    let first = answers(&lines);
+    let rest = ["+OK", "+OK", "+OK", queued, queued, queued, "*3"];
     assert_eq!(first[..7], rest);
     // Of the other queue it sees what is completed, which may or may not be the case by then.
     assert_eq!((&*first[7], &*first[9], &*first[11]), (":1", ":2", "2"));

@@ -43,8 +43,8 @@ pub(super) fn evaluate(
 ) -> usize {
     let server = turn.server();
     turn.access.select(connection.session.database());
-    let (pause_above, start) =
-        (pause_above(&server.config, connection), connection.output.waiting());
+    let pause_above = pause_above(&server.config, connection);
+    let start = connection.output.waiting();
     let mut used = 0;
     // Cleared once all requests are evaluated.
     connection.is_behind = true;

@@ -45,7 +45,8 @@ impl Connections {
 /// Whether the user is deleted, or has lost a permission that the client's job may use.
 pub(super) fn has_lost_job(acl: &AclStore, session: &Session, job: Purpose) -> bool {
     // The session keeps the rules with which the job was admitted, or wider ones.
-    let (admitted, mut login) = (session.user(), session.login().clone());
+    let admitted = session.user();
+    let mut login = session.login().clone();
     let is_kept = |user: &Arc<User>| {
         Arc::ptr_eq(user, admitted) || user.permits_as_before(admitted, job.command)
     };

@@ -128,7 +128,8 @@ impl Write for Lines {
 
 #[test]
 fn clients_are_logged_at_debug_without_their_passwords_and_keys() {
-    let (server, lines) = (server(), Lines::default());
+    let server = server();
+    let lines = Lines::default();
     let writer = lines.clone();
     let log = tracing_subscriber::fmt()
         .with_max_level(tracing::Level::DEBUG)

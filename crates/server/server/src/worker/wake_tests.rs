@@ -76,7 +76,8 @@ fn a_long_proposal_blocks_no_worker_and_its_end_wakes() {
     let server = server();
     let mut sleeper = Sleeper::new(&server);
     let lock = WriteLock::take(&server.data, QueueIds::only(QueueId::FIRST), Locked::keys([]));
-    let (lock, steps) = (lock.unwrap(), Barrier::new(2));
+    let lock = lock.unwrap();
+    let steps = Barrier::new(2);
     std::thread::scope(|scope| {
         let job = scope.spawn(|| {
             lock.proposing(QueueId::FIRST, u64::MAX, |_| (0..2).for_each(|_| _ = steps.wait()));

@@ -114,7 +114,8 @@ impl Request<'_> {
         if let Some(token) = field(argument, "token") {
             self.add(text(token).as_bytes());
         }
-        let (words, start) = (self.words, self.bytes.len());
+        let words = self.words;
+        let start = self.bytes.len();
         self.is_large |= is_repeated;
         self.add_value(argument);
         if is_repeated {
@@ -234,7 +235,8 @@ fn each_command_with_the_largest_arguments_leaves_the_server_alive() {
     assert!(all.len() > 300, "{} commands", all.len());
     all.retain(|(name, _)| !UNMARKED.contains(&&name[..]));
 
-    let (watch, next) = (server.watch(), AtomicUsize::new(0));
+    let watch = server.watch();
+    let next = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         for _ in 0..CONNECTIONS {
             scope.spawn(|| {

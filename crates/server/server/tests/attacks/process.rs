@@ -71,7 +71,8 @@ impl Server {
 
     /// Measures how long another client waits, until the result is asked for.
     pub fn watch(&self) -> Watch {
-        let (mut client, is_over) = (self.connect(), Arc::new(AtomicBool::new(false)));
+        let mut client = self.connect();
+        let is_over = Arc::new(AtomicBool::new(false));
         let end = Arc::clone(&is_over);
         let waits = std::thread::spawn(move || {
             let mut longest = Duration::ZERO;
@@ -125,7 +126,9 @@ impl Client {
     pub fn send(&mut self, request: &[&[u8]], timeout: Duration) -> bool {
         const MARK: &[u8] = b"$13\r\nend of reply!\r\n";
         let end = [&b"*2\r\n$4\r\nECHO\r\n"[..], MARK].concat();
-        let (began, mut last, mut bytes) = (Instant::now(), Vec::new(), vec![0; 1 << 20]);
+        let began = Instant::now();
+        let mut last = Vec::new();
+        let mut bytes = vec![0; 1 << 20];
         let is_sent = request.iter().chain([&&end[..]]).all(|part| self.0.send(part).is_ok());
         self.stream().set_read_timeout(Some(timeout)).unwrap();
         while is_sent && !last.ends_with(MARK) && began.elapsed() < timeout {

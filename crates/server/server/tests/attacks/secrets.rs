@@ -31,7 +31,8 @@ fn guesses(port: u16, addresses: u8) -> (usize, usize) {
     let mut sockets: Vec<Socket> = (0..CONNECTIONS)
         .map(|number| connect_from([127, 0, addresses, 1 + number % addresses], port))
         .collect();
-    let (began, mut read) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut read = 0;
     for (number, socket) in sockets.iter_mut().enumerate() {
         let guesses: String = (0..100).map(|guess| format!("AUTH {number}-{guess}\r\n")).collect();
         socket.write_all(guesses.as_bytes()).unwrap();
@@ -116,7 +117,8 @@ fn the_list_of_processes_shows_no_password() {
 
 #[test]
 fn other_users_can_read_no_copy_of_the_data() {
-    let (backups, copies) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let backups = tempfile::tempdir().unwrap();
+    let copies = tempfile::tempdir().unwrap();
     let server = Server::start(&["--backup-to", &format!("file://{}", backups.path().display())]);
     let mut client = server.connect();
     for line in ["SET key secret", "SAVE", &format!("BGSAVE TO {}/new", copies.path().display())] {

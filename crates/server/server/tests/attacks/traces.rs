@@ -53,7 +53,8 @@ fn changes_are_logged_with_their_author_and_without_passwords() {
 #[test]
 fn slow_commands_are_logged_without_arguments_and_at_a_limited_rate() {
     let server = Server::start(&["--log-format", "json", "--slowlog-log-slower-than", "0"]);
-    let (mut client, began) = (server.connect(), Instant::now());
+    let mut client = server.connect();
+    let began = Instant::now();
     client.ask(&words("SET hidden-key hidden-value")).unwrap();
     for _ in 0..200 {
         client.ask(&words("MEMORY USAGE hidden-key")).unwrap();
@@ -86,7 +87,8 @@ fn renamed_commands_leave_neither_passwords_nor_their_new_names() {
     let link = setup.path().join("redis-server");
     let as_redis = format!(r#"ln -s "$0" {0}; exec {0} "$@""#, link.display());
     let server = setup.start_after(&as_redis, &renames.each_ref().map(String::as_str));
-    let (mut client, mut monitor) = (server.client(), server.client());
+    let mut client = server.client();
+    let mut monitor = server.client();
     monitor.ask(&["MONITOR"]).unwrap();
     for line in [
         "hidden-ACL SETUSER alice on >hunter1 ~* +@all",

@@ -61,7 +61,8 @@ fn unread_messages_and_replies_leave_the_server_alive() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn what_a_script_holds_back_is_limited() {
     let mut server = Server::start(&[]);
-    let (mut client, mut subscriber) = (server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut subscriber = server.connect();
     subscriber.ask(&words("SUBSCRIBE news"));
     let scripts = [
         "local text = ('x'):rep(1e7) for i = 1, 400 do redis.call('PUBLISH', 'news', text) end",

@@ -37,9 +37,11 @@ struct Traffic {
 impl Traffic {
     fn begin(cluster: &TestCluster) -> Traffic {
         let stop = Arc::new(AtomicBool::new(false));
-        let (removed, moved) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-        let (addresses, stopped, count) =
-            (cluster.addresses(), Arc::clone(&stop), Arc::clone(&moved));
+        let removed = Arc::new(AtomicU64::new(0));
+        let moved = Arc::new(AtomicU64::new(0));
+        let addresses = cluster.addresses();
+        let stopped = Arc::clone(&stop);
+        let count = Arc::clone(&moved);
         let mover = std::thread::spawn(move || {
             let mut turn = 0_u64;
             while !stopped.load(Ordering::Relaxed) {
@@ -48,8 +50,9 @@ impl Traffic {
                 count.fetch_add(u64::from(moved), Ordering::Relaxed);
             }
         });
-        let (addresses, stopped, count) =
-            (cluster.addresses(), Arc::clone(&stop), Arc::clone(&removed));
+        let addresses = cluster.addresses();
+        let stopped = Arc::clone(&stop);
+        let count = Arc::clone(&removed);
         let remover = std::thread::spawn(move || {
             let mut client = Client::new(addresses);
             for number in 0..DOOMED {
@@ -81,7 +84,8 @@ fn doomed(number: u64) -> String {
 
 /// Moves money between two accounts in a transaction; says whether that was done for certain.
 fn move_money(addresses: &[String], pair: u64, amount: u64) -> bool {
-    let (from, to) = (format!("{{pair:{pair}}}:a"), format!("{{pair:{pair}}}:b"));
+    let from = format!("{{pair:{pair}}}:a");
+    let to = format!("{{pair:{pair}}}:b");
     let mut address = addresses[0].clone();
     for _ in 0..5 {
         let Ok(mut node) = Connection::open(&address) else { return false };
@@ -179,7 +183,8 @@ fn each_shard_of_a_backup_is_of_one_moment_and_removed_keys_stay_removed() {
     let mut last = BTreeMap::new();
     for round in 0..3 {
         std::thread::sleep(Duration::from_millis(300));
-        let (removed, to) = (traffic.removed(), path(&format!("backup-{round}")));
+        let removed = traffic.removed();
+        let to = path(&format!("backup-{round}"));
         back_up(&cluster, round, &to);
         assert_eq!(run(local(&to, &["verify"])).matches("complete").count(), 5);
         last = check(&to, removed);
@@ -205,7 +210,8 @@ fn a_backup_goes_on_while_leaders_change_nodes_die_and_shards_are_split() {
     // The first node leads already.
     let mut leaders = ids.iter().skip(1);
     for round in 0..4 {
-        let (removed, to) = (traffic.removed(), scratch.path().join(format!("backup-{round}")));
+        let removed = traffic.removed();
+        let to = scratch.path().join(format!("backup-{round}"));
         let words = ["backup", to.to_str().unwrap()];
         let backup = cluster.command(1, &words).spawn().unwrap();
         match round {
@@ -277,7 +283,8 @@ fn a_node_reads_a_copy_of_its_store_if_writes_outrun_a_snapshot() {
     fill(&cluster, scratch.path());
     let traffic = Traffic::begin(&cluster);
     let outrun = (0..20).find_map(|round| {
-        let (removed, to) = (traffic.removed(), scratch.path().join(format!("backup-{round}")));
+        let removed = traffic.removed();
+        let to = scratch.path().join(format!("backup-{round}"));
         let ended = cluster.command(0, &["backup", to.to_str().unwrap()]).output().unwrap();
         let said = String::from_utf8_lossy(&ended.stderr);
         assert!(ended.status.success(), "{said}");
@@ -295,7 +302,8 @@ fn a_node_reads_a_copy_of_its_store_if_writes_outrun_a_snapshot() {
 
 #[test]
 fn backups_have_the_libraries_of_functions() {
-    let (scratch, cluster) = (TempDir::new().unwrap(), TestCluster::start(1, 2));
+    let scratch = TempDir::new().unwrap();
+    let cluster = TestCluster::start(1, 2);
     let code =
         "#!lua name=greetings\nredis.register_function('greet', function() return 'hello' end)";
     run(cluster.command(0, &["cli", "FUNCTION", "LOAD", code]));
@@ -336,7 +344,8 @@ fn a_node_without_all_shards_makes_no_copy_that_would_mislead() {
 
 #[test]
 fn a_large_list_is_restored_with_the_items_that_it_had() {
-    let (scratch, cluster) = (TempDir::new().unwrap(), TestCluster::start(1, 2));
+    let scratch = TempDir::new().unwrap();
+    let cluster = TestCluster::start(1, 2);
     let mut client = Client::new(cluster.addresses());
     let mut push = |first: usize| {
         let items = (first..first + 500).map(|item| format!("{item} {}", "x".repeat(50)));
@@ -348,7 +357,8 @@ fn a_large_list_is_restored_with_the_items_that_it_had() {
     let backup = scratch.path().join("backup");
     back_up(&cluster, 0, &backup);
     assert!(matches!(push(500), Outcome::Answered(Reply::Integer(1000))));
-    let (store, backup) = (scratch.path().join("store"), backup.to_str().unwrap());
+    let store = scratch.path().join("store");
+    let backup = backup.to_str().unwrap();
     run(local(&store, &["restore", backup]));
     run(cluster.command(0, &["restore", "--replace", backup]));
     let restored = run(cluster.command(0, &["get", "--json", "queue"]));

@@ -21,7 +21,8 @@ pub fn slots(shard: &ShardStatus) -> u64 {
 
 /// The greatest amount, divided by the mean.
 fn imbalance(amounts: impl Iterator<Item = u64> + Clone) -> f64 {
-    let (most, count) = (amounts.clone().max().unwrap(), amounts.clone().count());
+    let most = amounts.clone().max().unwrap();
+    let count = amounts.clone().count();
     most as f64 * count as f64 / amounts.sum::<u64>() as f64
 }
 
@@ -110,7 +111,8 @@ fn large_shards_are_split_and_others_are_not() {
 fn a_lasting_load_splits_its_shard_and_is_spread_over_the_leaders() {
     let settings = &["--balance-period", "3s", "--shard-split-load", "20"];
     let cluster = TestCluster::plan(3, None).timeouts(Timeouts::Short).with(settings).begun();
-    let (keys, begun) = (keys_before(5456, 200), Instant::now());
+    let keys = keys_before(5456, 200);
+    let begun = Instant::now();
     let gets: Vec<Vec<&str>> = keys.iter().map(|key| vec!["GET", key]).collect();
     let open = |address: &String| Connection::open(address).unwrap();
     let mut connections: Vec<_> = cluster.running().iter().map(open).collect();
@@ -170,7 +172,8 @@ fn a_replicated_server_is_led_in_the_preferred_zone_and_never_split() {
     let cluster = cluster.begun();
     fill(&cluster, &keys_before(Slot::COUNT, 50), 30_000);
     for node in [2, 1] {
-        let (zone, id) = (format!("zone-{node}"), cluster.id(node));
+        let zone = format!("zone-{node}");
+        let id = cluster.id(node);
         set_for_all(&cluster, "leader-zone", &zone);
         cluster.await_status(0, "another zone leads", |status| {
             status["leader_zone"] == *zone && status["shards"][1]["leader"] == id

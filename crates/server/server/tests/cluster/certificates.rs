@@ -65,8 +65,8 @@ impl Files {
 }
 
 fn start(directory: &Path, authority: &Authority, valid: Duration) -> (TestCluster, Files) {
-    let (cluster, files) =
-        (TestCluster::plan(3, 4).timeouts(Timeouts::Shipped), Files(directory.to_owned()));
+    let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped);
+    let files = Files(directory.to_owned());
     for node in 0..3 {
         files.trust(node, &[authority]);
         files.issue(&cluster, node, authority, valid);
@@ -87,7 +87,8 @@ fn reload(cluster: &TestCluster) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_to_which_others_cannot_connect_does_not_join() {
-    let (directory, authority) = (tempfile::tempdir().unwrap(), Authority::new());
+    let directory = tempfile::tempdir().unwrap();
+    let authority = Authority::new();
     let cluster = TestCluster::plan(4, 4).timeouts(Timeouts::Shipped);
     let files = Files(directory.path().to_owned());
     for node in 0..4 {
@@ -121,7 +122,8 @@ fn restart(cluster: &mut TestCluster, node: usize) {
 #[ignore = "long; `.ci/run full` runs it"]
 fn an_expired_certificate_is_named_and_renewed_while_the_nodes_run() {
     let directory = tempfile::tempdir().unwrap();
-    let (authority, begun) = (Authority::new(), Instant::now());
+    let authority = Authority::new();
+    let begun = Instant::now();
     let valid = Duration::from_secs(30);
     let (mut cluster, files) = start(directory.path(), &authority, valid);
     let load = Load::start(&cluster);
@@ -205,7 +207,8 @@ fn the_status_follows_each_reloaded_certificate() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn an_authority_gives_way_to_another_while_the_cluster_serves() {
     let directory = tempfile::tempdir().unwrap();
-    let (old, new) = (Authority::new(), Authority::new());
+    let old = Authority::new();
+    let new = Authority::new();
     let (mut cluster, files) = start(directory.path(), &old, YEAR);
     let load = Load::start(&cluster);
     (0..3).for_each(|node| files.trust(node, &[&old, &new]));

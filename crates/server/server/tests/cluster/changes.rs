@@ -90,7 +90,8 @@ fn a_consumer_continues_after_a_restart() {
 fn a_client_waits_for_a_change_of_its_keys() {
     let site = TestCluster::plan(1, None);
     let _server = site.start_single(0, KEEP);
-    let (mut writer, mut reader) = (connect(&site, 0), connect(&site, 0));
+    let mut writer = connect(&site, 0);
+    let mut reader = connect(&site, 0);
     let page = ask(&mut reader, "CHANGES $ BLOCK 20");
     let position =
         page.strip_prefix("[position ").unwrap().strip_suffix(" more 0 changes []]").unwrap();
@@ -136,7 +137,8 @@ fn assert_counted(cluster: &TestCluster, consumer: &mut Consumer) -> String {
             other => panic!("{other:?}"),
         }
     });
-    let (mut seen, mut position) = ([0; 10], String::new());
+    let mut seen = [0; 10];
+    let mut position = String::new();
     while seen != last {
         let (after, command) = consumer.expect_next();
         let (key, value) = command.strip_prefix("SET counter:").unwrap().split_once(' ').unwrap();

@@ -154,7 +154,8 @@ fn show_and_end_differences(cluster: &TestCluster) {
     let steps = [("CONFIG SET timeout 300", "OK"), ("ACL SETUSER alice off", "OK")];
     expect(&mut connect(cluster, 2), &steps);
     assert_eq!(change(cluster, 2, "CONFIG CLUSTER-SET maxmemory 2gb"), "OK");
-    let (odd, mut others) = (cluster.id(2), [cluster.id(0), cluster.id(1)]);
+    let odd = cluster.id(2);
+    let mut others = [cluster.id(0), cluster.id(1)];
     others.sort_unstable();
     let has = |variants: &serde_json::Value, usual: &str, local: &str| {
         let usual = json!({ "value": usual, "nodes": others });
@@ -197,7 +198,8 @@ fn a_replicated_server_keeps_settings_and_users_without_a_majority() {
     // Concurrent changes do not overwrite each other.
     std::thread::scope(|scope| {
         for node in 0..3 {
-            let (cluster, line) = (&cluster, format!("ACL CLUSTER-SETUSER u{node} on nopass"));
+            let cluster = &cluster;
+            let line = format!("ACL CLUSTER-SETUSER u{node} on nopass");
             scope.spawn(move || assert_eq!(change(cluster, node, &line), "OK"));
         }
     });

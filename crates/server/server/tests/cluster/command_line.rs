@@ -125,7 +125,8 @@ fn a_file_is_imported_into_all_shards_while_their_leaders_change() {
     const RECORDS: usize = 40_000;
     let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Medium).begun();
     let directory = tempfile::tempdir().unwrap();
-    let (file, copy) = (directory.path().join("in.tsv"), directory.path().join("out.tsv"));
+    let file = directory.path().join("in.tsv");
+    let copy = directory.path().join("out.tsv");
     // Some keys come twice: the later value is to stay.
     let line = |number: usize| format!("key:{}\tvalue {number}\n", number % (RECORDS - 500));
     std::fs::write(&file, (0..RECORDS).map(line).collect::<String>()).unwrap();

@@ -191,7 +191,8 @@ fn the_only_replica_is_not_removed() {
         cluster.kill(0);
         let card = std::fs::read(cluster.store(0).join("cluster.toml")).unwrap();
         rot(&cluster, 0, &value(20));
-        let (client, peer) = (cluster.address(0).to_owned(), cluster.peer(0).to_owned());
+        let client = cluster.address(0).to_owned();
+        let peer = cluster.peer(0).to_owned();
         let mut command = cluster.serve(&cluster.store(0), &client, &peer);
         let output = command.stderr(Stdio::piped()).output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr);

@@ -34,9 +34,11 @@ fn received(leader: &mut Connection, peer: &str) -> u64 {
 #[test]
 #[ignore = "long; `.ci/run full` runs it, with `ss` of iproute2"]
 fn a_small_change_sends_at_most_a_kibibyte_to_a_follower() {
-    let (cluster, sections) = (start(), sections());
+    let cluster = start();
+    let sections = sections();
     let [leader, follower, _] = roles(&cluster);
-    let (client, peer) = (&mut connect(&cluster, leader), cluster.peer(follower));
+    let client = &mut connect(&cluster, leader);
+    let peer = cluster.peer(follower);
     let before = received(client, peer);
     execute(client, &[format!("SET whole {}", "x".repeat(100_000))]);
     assert!(received(client, peer) - before > 100_000, "entries arrive at another socket");

@@ -43,7 +43,8 @@ fn reply(cluster: &TestCluster, line: &str) -> String {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_replicated_server_follows_across_a_failover_of_its_own() {
-    let (source, mut cluster) = (Source::start(), start_with(Timeouts::Short));
+    let source = Source::start();
+    let mut cluster = start_with(Timeouts::Short);
     let [leader, follower, _] = roles(&cluster);
     source.ask("RPUSH list a");
     expect(&mut connect(&cluster, leader), &[("SET old 1", "OK")]);
@@ -72,7 +73,8 @@ fn a_replicated_server_follows_across_a_failover_of_its_own() {
 
 #[test]
 fn a_move_goes_on_when_the_new_server_elects_a_leader() {
-    let (source, cluster) = (Source::start(), start());
+    let source = Source::start();
+    let cluster = start();
     let [leader, next, _] = roles(&cluster);
     let mut command = cluster.command(leader, &["migrate", source.site.address(0)]);
     let moving = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
@@ -89,8 +91,8 @@ fn a_move_goes_on_when_the_new_server_elects_a_leader() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_sharded_cluster_follows_while_a_node_joins() {
-    let (source, mut cluster) =
-        (Source::start(), TestCluster::plan(3, None).timeouts(Timeouts::Short).begun());
+    let source = Source::start();
+    let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Short).begun();
     let mut writer = connect(&source.site, 0);
     let pairs: String = (0..3000).map(|key| format!(" key:{key} {key}")).collect();
     let fields: String = (0..2000).map(|field| format!(" field:{field} {field}")).collect();

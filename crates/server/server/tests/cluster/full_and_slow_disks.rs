@@ -90,7 +90,8 @@ fn disks_that_are_full_at_the_same_time_are_emptied_by_deletes() {
     let value = "x".repeat(10_000);
     let is_full = |reply: &Reply| matches!(reply, Reply::Error(_));
     for round in 0..2 {
-        let (mut stored, mut refused) = (Vec::new(), 0);
+        let mut stored = Vec::new();
+        let mut refused = 0;
         for number in 0.. {
             let key = format!("filler:{number}");
             match is_full(&ask(&["SET", &key, &value])) {

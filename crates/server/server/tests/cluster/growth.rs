@@ -153,7 +153,8 @@ fn operate(cluster: &TestCluster, words: &[&str]) {
 fn a_node_that_is_lost_during_a_drain_costs_no_other_copy() {
     let mut cluster = TestCluster::plan(4, 12).timeouts(Timeouts::Short).begun();
     write_some(&cluster, 0, 100);
-    let (lost, drained) = (cluster.id(2), cluster.id(3));
+    let lost = cluster.id(2);
+    let drained = cluster.id(3);
     operate(&cluster, &["drain", &drained.to_string()]);
     cluster.kill(2);
     operate(&cluster, &["remove", &lost.to_string(), "--lost"]);
@@ -178,7 +179,8 @@ fn a_rebuild_does_not_wait_for_a_dead_spare_node() {
     write_some(&cluster, 0, 100);
     let [dead_spare, _] = [cluster.add(), cluster.add()];
     cluster.await_healthy();
-    let (lost, dead_id) = (cluster.id(2), cluster.id(dead_spare));
+    let lost = cluster.id(2);
+    let dead_id = cluster.id(dead_spare);
     cluster.kill(dead_spare);
     cluster.kill(2);
     operate(&cluster, &["remove", &lost.to_string(), "--lost"]);

@@ -92,7 +92,8 @@ struct Writers(Vec<(Arc<Writer>, JoinHandle<Vec<String>>)>);
 impl Writers {
     fn start(cluster: &TestCluster) -> Writers {
         let start = |kind, address: &str| {
-            let (address, list) = (address.to_owned(), format!("{{a}}{kind:?}@{address}"));
+            let list = format!("{{a}}{kind:?}@{address}");
+            let address = address.to_owned();
             let (acknowledged, stops) = Default::default();
             let writer = Arc::new(Writer { kind, address, list, acknowledged, stops });
             (Arc::clone(&writer), std::thread::spawn(move || writer.run()))
@@ -182,7 +183,8 @@ fn running_scripts_are_refused_also_through_a_follower() {
 fn a_node_that_stops_answers_the_blocked_commands_that_it_has_forwarded() {
     let mut cluster = TestCluster::plan(3, 1).with(FORWARDING).begun();
     transfer(&cluster, 0);
-    let (mut blocked, mut other) = (connect(&cluster, 1), connect(&cluster, 0));
+    let mut blocked = connect(&cluster, 1);
+    let mut other = connect(&cluster, 0);
     blocked.send(&["BLPOP", "jobs", "0"]).unwrap();
     eventually("no client waits", || ask(&mut other, "INFO clients").contains("blocked_clients:1"));
     assert_eq!(cluster.stop(1), Some(0));
@@ -194,7 +196,8 @@ fn a_node_that_stops_answers_the_blocked_commands_that_it_has_forwarded() {
 fn a_slow_reader_gets_all_replies_of_the_old_leader() {
     let cluster = replicated::start();
     let [leader, _, next] = roles(&cluster);
-    let (mut slow, mut other) = (connect(&cluster, leader), connect(&cluster, leader));
+    let mut slow = connect(&cluster, leader);
+    let mut other = connect(&cluster, leader);
     expect(&mut slow, &[("SETRANGE long 999999 x", "1000000")]);
     slow.send_all(&[vec!["GET", "long"], vec!["INCR", "n"]]).unwrap();
     eventually("no write", || ask(&mut other, "GET n") == "1");

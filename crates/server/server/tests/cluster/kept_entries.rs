@@ -10,7 +10,8 @@ use crate::replicated::{connect, roles, start};
 fn entries_of_the_idle_meta_group_do_not_keep_the_first_segment() {
     let cluster = start();
     let [leader, ..] = roles(&cluster);
-    let (client, folder) = (&mut connect(&cluster, leader), cluster.store(leader).join("segments"));
+    let client = &mut connect(&cluster, leader);
+    let folder = cluster.store(leader).join("segments");
     let disk_bytes = || -> u64 {
         let files = std::fs::read_dir(&folder).unwrap();
         files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum()

@@ -19,7 +19,8 @@ fn elections(cluster: &TestCluster) -> isize {
 fn pin_leaders(cluster: &TestCluster) {
     let status = cluster.status(0).unwrap();
     for shard in status["shards"].as_array().unwrap() {
-        let (number, leader) = (shard["shard"].to_string(), shard["leader"].to_string());
+        let number = shard["shard"].to_string();
+        let leader = shard["leader"].to_string();
         eventually("the leader is pinned", || {
             cluster.operate(0, &["transfer", &number, &leader]).0 == Some(0)
         });

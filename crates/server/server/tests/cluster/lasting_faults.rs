@@ -81,7 +81,9 @@ fn a_follower_without_a_link_to_its_leader_is_not_ready() {
     // One of the two leads the meta group, or the leader does.
     for place in [1, 2] {
         let roles = roles(&cluster);
-        let (leader, follower, third) = (roles[0], roles[place], roles[3 - place]);
+        let leader = roles[0];
+        let follower = roles[place];
+        let third = roles[3 - place];
         eventually("not all are ready", || (0..3).all(|node| is_ready(&cluster, node)));
         cluster.network().part(&[(leader, follower)]);
         eventually("the follower stays ready", || !is_ready(&cluster, follower));
@@ -101,7 +103,8 @@ fn a_graceful_stop_waits_for_a_follower_behind_a_narrow_link() {
     let lines = cluster.network().lines.as_ref().unwrap();
     [leader, fast].into_iter().for_each(|from| lines.set(from, slow, Weather::Narrow(250_000)));
     // The slow follower needs 20 seconds for these.
-    let (mut connection, value) = (connect(&cluster, leader), "x".repeat(100_000));
+    let mut connection = connect(&cluster, leader);
+    let value = "x".repeat(100_000);
     for number in 0..50 {
         assert_eq!(ask(&mut connection, &format!("SET key:{number} {value}")), "OK");
     }

@@ -83,7 +83,8 @@ impl Load {
     }
 
     fn of(cluster: &TestCluster, clients: Vec<Client>, pause: Duration) -> Load {
-        let (stop, seen) = (Arc::new(AtomicBool::new(false)), Arc::default());
+        let stop = Arc::new(AtomicBool::new(false));
+        let seen = Arc::default();
         let threads = (0..).zip(clients).map(|(number, client)| {
             let worker =
                 Worker { number, client, stop: Arc::clone(&stop), seen: Arc::clone(&seen) };
@@ -99,7 +100,8 @@ impl Load {
 
     /// Waits until so many more requests were answered.
     pub fn await_more(&self, more: usize) {
-        let (mut waited, before) = (Waited::begin(), self.answered());
+        let mut waited = Waited::begin();
+        let before = self.answered();
         while self.answered() < before + more {
             assert!(waited.so_far() < TIMEOUT, "requests are not answered any more");
             std::thread::sleep(Duration::from_millis(5));
@@ -108,7 +110,8 @@ impl Load {
 
     /// Waits until each key was written once more: all shards serve.
     pub fn await_all_written(&self, within: Duration) {
-        let (mut waited, since) = (Waited::begin(), now());
+        let mut waited = Waited::begin();
+        let since = now();
         loop {
             let missing = self.not_written_since(since);
             if missing.is_empty() {
@@ -162,7 +165,9 @@ fn compare(cluster: &TestCluster, key: &str, seen: &mut Vec<Call<String>>) {
             let reply = ask();
             if !matches!(reply, Reply::Error(_)) {
                 let end = Some((answer(Request::Read, &reply), now()));
-                let (client, key, request) = (u64::MAX, key.to_owned(), Request::Read);
+                let client = u64::MAX;
+                let key = key.to_owned();
+                let request = Request::Read;
                 seen.push(Call { client, key, request, begun, end });
             }
             reply

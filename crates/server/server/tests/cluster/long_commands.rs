@@ -66,7 +66,8 @@ impl Work {
 #[ignore = "long; `.ci/run full` runs it"]
 fn no_write_is_lost_beside_long_commands_while_shards_are_split_and_nodes_die() {
     let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Short).begun();
-    let (work, mut threads) = (Arc::new(Work::default()), Vec::new());
+    let work = Arc::new(Work::default());
+    let mut threads = Vec::new();
     let items: Vec<String> = (0..LENGTH).map(|item| item.to_string()).collect();
     for (list, key) in LISTS.into_iter().enumerate() {
         let [mut writer, sorter] = [(); 2].map(|()| Client::new(cluster.addresses()));

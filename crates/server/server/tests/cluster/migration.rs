@@ -76,7 +76,8 @@ fn no_acknowledged_write_is_lost_in_a_move() {
 #[test]
 fn no_restart_after_a_move_follows_the_old_server() {
     let sites = TestCluster::plan(2, None);
-    let (_old, file) = (sites.start_single(OLD, &[]), sites.store(NEW).with_extension("toml"));
+    let _old = sites.start_single(OLD, &[]);
+    let file = sites.store(NEW).with_extension("toml");
     let link = file.with_extension("link");
     std::fs::write(&file, format!("replicaof = \"{}\"\n", sites.address(OLD).replace(':', " ")))
         .unwrap();

@@ -80,7 +80,8 @@ impl Bucket {
 
 #[test]
 fn writes_during_the_rounds_of_a_backup_leave_no_gap() {
-    let (bucket, site) = (Bucket::new(), TestCluster::plan(1, None));
+    let bucket = Bucket::new();
+    let site = TestCluster::plan(1, None);
     let _server = site.start_single(0, bucket.settings(&[]));
     bucket.moment();
     let end = SystemTime::now() + Duration::from_secs(3);
@@ -106,7 +107,8 @@ fn persist_in_time(mut persists: impl FnMut(u64) -> bool) -> u64 {
 
 #[test]
 fn fields_of_hashes_are_restored_with_their_deadlines() {
-    let (bucket, site) = (Bucket::new(), TestCluster::plan(1, None));
+    let bucket = Bucket::new();
+    let site = TestCluster::plan(1, None);
     let _server = site.start_single(0, bucket.settings(&[]));
     bucket.moment();
     let mut client = connect(&site, 0);
@@ -151,7 +153,8 @@ fn fields_of_hashes_are_restored_with_their_deadlines() {
 
 #[test]
 fn a_single_server_is_restored_to_a_time_a_position_and_a_prefix() {
-    let (bucket, site) = (Bucket::new(), TestCluster::plan(1, None));
+    let bucket = Bucket::new();
+    let site = TestCluster::plan(1, None);
     let library = "#!lua name=l\nredis.register_function('f', function() return 7 end)";
     let server = site.start_single(0, &[]);
     let mut client = connect(&site, 0);
@@ -222,7 +225,8 @@ fn a_single_server_is_restored_to_a_time_a_position_and_a_prefix() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_write_that_is_not_recorded_is_a_gap_until_the_next_full_backup() {
-    let (bucket, site) = (Bucket::new(), TestCluster::plan(1, None));
+    let bucket = Bucket::new();
+    let site = TestCluster::plan(1, None);
     let server = site.start_single(0, bucket.settings(&[]));
     bucket.moment();
     drop(server);
@@ -247,10 +251,12 @@ fn a_write_that_is_not_recorded_is_a_gap_until_the_next_full_backup() {
 
 #[test]
 fn a_load_that_replaces_all_data_is_a_gap_and_no_moment_within_it_is_restored() {
-    let (bucket, site) = (Bucket::new(), TestCluster::plan(1, None));
+    let bucket = Bucket::new();
+    let site = TestCluster::plan(1, None);
     let _server = site.start_single(0, bucket.settings(&[]));
     bucket.moment();
-    let (mut client, mut loader) = (connect(&site, 0), connect(&site, 0));
+    let mut client = connect(&site, 0);
+    let mut loader = connect(&site, 0);
     expect(&mut client, &[("MSET a old b old", "OK")]);
     let before = bucket.moment();
     let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
@@ -266,7 +272,8 @@ fn a_load_that_replaces_all_data_is_a_gap_and_no_moment_within_it_is_restored() 
     bucket.moment();
     assert_eq!(bucket.histories()[0]["restorable"].as_array().unwrap().len(), 2, "no gap");
     for time in times {
-        let (new, until) = (TestCluster::plan(1, None), Timestamp(time).to_string());
+        let new = TestCluster::plan(1, None);
+        let until = Timestamp(time).to_string();
         let (code, said) = bucket.restore(&new.store(0), &["--until", &until]);
         if code != Some(18) {
             assert_eq!(code, Some(0), "{said}");
@@ -288,13 +295,14 @@ fn a_load_that_replaces_all_data_is_a_gap_and_no_moment_within_it_is_restored() 
 
 #[test]
 fn a_full_backup_completes_although_writes_outrun_its_snapshot() {
-    let (bucket, site) = (Bucket::new(), TestCluster::plan(1, None));
+    let bucket = Bucket::new();
+    let site = TestCluster::plan(1, None);
     let settings = bucket.settings(&["--snapshot-memory", "1", "--backup-every", "1s"]);
     let _server = site.start_single(0, settings);
     let mut client = connect(&site, 0);
     (0..50).for_each(|key| _ = client.ask(&["SET", &key.to_string(), &"x".repeat(200_000)]));
-    let (mut count, fulls) =
-        (0, || bucket.path("shard-1/full").read_dir().map_or(0, Iterator::count));
+    let mut count = 0;
+    let fulls = || bucket.path("shard-1/full").read_dir().map_or(0, Iterator::count);
     let goal = fulls() + 2;
     eventually("no full backup", || {
         (0..200).for_each(|_| count = ask(&mut client, "INCR n").parse().unwrap());
@@ -307,7 +315,8 @@ fn a_full_backup_completes_although_writes_outrun_its_snapshot() {
 
 #[test]
 fn a_graceful_shutdown_writes_the_last_changes() {
-    let (bucket, site) = (Bucket::new(), TestCluster::plan(1, None));
+    let bucket = Bucket::new();
+    let site = TestCluster::plan(1, None);
     let server = site.start_single(0, &["--backup-to", bucket.url, "--backup-lag", "30m"]);
     eventually("no full backup", || bucket.path("shard-1/full").exists());
     expect(&mut connect(&site, 0), &[("SET a 1", "OK")]);
@@ -400,7 +409,8 @@ fn all_shards_are_restored_to_one_moment_across_splits() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_lost_disk_and_a_rolled_back_store_begin_new_histories() {
-    let (bucket, site) = (Bucket::new(), TestCluster::plan(1, None));
+    let bucket = Bucket::new();
+    let site = TestCluster::plan(1, None);
     let copy = site.store(0).with_file_name("copy");
     let run = |lines: &[(&str, &str)]| {
         let _server = site.start_single(0, bucket.settings(&[]));
@@ -448,7 +458,8 @@ fn newer_functions_are_restored_and_a_failing_backup_is_shown() {
 
 #[test]
 fn a_url_never_becomes_a_local_folder() {
-    let (site, here) = (TestCluster::plan(1, None), tempfile::tempdir().unwrap());
+    let site = TestCluster::plan(1, None);
+    let here = tempfile::tempdir().unwrap();
     aryavarth::KvStore::open(site.store(0)).unwrap().set("k", "v").unwrap();
     for line in [
         "backup --hard-links URL",
@@ -457,7 +468,8 @@ fn a_url_never_becomes_a_local_folder() {
         "--dir URL set k v",
         "serve --dir URL",
     ] {
-        let (line, mut command) = (line.replace("URL", "s3://b/x"), Command::new(crate::program()));
+        let line = line.replace("URL", "s3://b/x");
+        let mut command = Command::new(crate::program());
         command.env("ARYAVARTH_DIR", site.store(0));
         let ended = command.current_dir(here.path()).args(line.split(' ')).output().unwrap();
         let said = String::from_utf8_lossy(&ended.stderr);

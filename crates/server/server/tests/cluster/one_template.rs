@@ -74,7 +74,8 @@ fn init_founds_a_cluster_once_and_only_if_all_nodes_confirm_that_they_have_none(
 fn inits_at_once_on_all_nodes_found_one_cluster() {
     let mut cluster = template();
     (0..3).for_each(|node| cluster.run(node));
-    let (cluster, together) = (&cluster, &Barrier::new(6));
+    let cluster = &cluster;
+    let together = &Barrier::new(6);
     // All are refused if a node is slow to answer.
     eventually("a cluster is founded", || {
         std::thread::scope(|scope| {

@@ -160,7 +160,8 @@ fn wanted() -> (Duration, u64) {
 fn faults_at_random() {
     let (time, seed) = wanted();
     report(&format!("random faults for {time:?}: ARYAVARTH_FAULTS={},{seed}", time.as_secs() / 60));
-    let (begun, mut random) = (Instant::now(), Rng::with_seed(seed));
+    let begun = Instant::now();
+    let mut random = Rng::with_seed(seed);
     let mut nodes = [3, 5][random.usize(..2)];
     while begun.elapsed() < time {
         let mut victim = Victim::new(nodes);

@@ -19,7 +19,8 @@ fn redis_cli_creates_a_cluster_of_redis_servers() {
     let logs = tempfile::tempdir().unwrap();
     let has_peer_port = |port: &u16| is_port_free(HOST, port + 10_000);
     let ports = std::iter::repeat_with(|| free_port(HOST)).filter(has_peer_port);
-    let (mut nodes, mut addresses) = (Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut addresses = Vec::new();
     for (directory, port) in directories.iter().zip(ports) {
         let mut server = Command::new(env!("CARGO_BIN_EXE_aryavarth-server"));
         server.arg0("redis-server");

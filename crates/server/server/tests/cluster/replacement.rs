@@ -80,7 +80,8 @@ fn survives(mut cluster: TestCluster, loader: impl Fn(&TestCluster) -> usize, ph
 
     for (generation, phase) in (2..).zip(phases) {
         cluster.await_healthy();
-        let (node, before) = (loader(&cluster), phases_logged(&cluster, phase));
+        let node = loader(&cluster);
+        let before = phases_logged(&cluster, phase);
         let mut connection = stage(&cluster, node, generation);
         connection.send(&["REPLACEDATA", "COMMIT"]).unwrap();
         eventually("the phase does not begin", || phases_logged(&cluster, phase) > before);
@@ -113,7 +114,8 @@ fn a_sharded_cluster_loses_a_node() {
 
 #[test]
 fn a_backup_of_several_shards_has_the_old_data_if_it_is_replaced_meanwhile() {
-    let (cluster, directory) = (TestCluster::start(1, 8), tempfile::tempdir().unwrap());
+    let cluster = TestCluster::start(1, 8);
+    let directory = tempfile::tempdir().unwrap();
     let value = "x".repeat(1 << 20);
     (0..KEYS).for_each(|key| assert_eq!(reply(&cluster, &["SET", &key.to_string(), &value]), "OK"));
     let target = directory.path().join("backup");

@@ -93,12 +93,13 @@ fn each_node_takes_the_commands_of_a_single_server() {
     let cluster = start();
     let [leader, ..] = roles(&cluster);
     for node in 0..3 {
-        let (mut one, mut other) = (connect(&cluster, node), connect(&cluster, (node + 1) % 3));
+        let mut one = connect(&cluster, node);
+        let mut other = connect(&cluster, (node + 1) % 3);
         use_any_keys(&mut one, &mut other);
         use_databases(&mut one);
         wait_and_subscribe(&mut one, &mut other);
-        let (role, host_and_port) =
-            (ask(&mut one, "ROLE"), cluster.address(leader).replace(':', " "));
+        let role = ask(&mut one, "ROLE");
+        let host_and_port = cluster.address(leader).replace(':', " ");
         let expected =
             if node == leader { "[master".into() } else { format!("[slave {host_and_port} ") };
         assert!(role.starts_with(&expected), "{role}");
@@ -164,7 +165,8 @@ fn wait_and_subscribe(one: &mut Connection, other: &mut Connection) {
 fn a_follower_passes_on_the_session_and_any_amount_of_bytes() {
     let cluster = start();
     let [leader, follower, _] = roles(&cluster);
-    let (mut direct, mut passed) = (connect(&cluster, leader), connect(&cluster, follower));
+    let mut direct = connect(&cluster, leader);
+    let mut passed = connect(&cluster, follower);
     expect(&mut passed, &[("CLIENT SETNAME ann", "OK"), ("SELECT 2", "OK"), ("SET a 1", "OK")]);
     assert!(ask(&mut direct, "CLIENT LIST").contains("name=ann"));
     assert!(ask(&mut passed, "SHUTDOWN").contains("on a new connection"));
@@ -263,7 +265,8 @@ fn a_follower_reads_its_own_copy_until_the_client_writes() {
     let settings = &["--replicated", "--replica-reads", "local", "--replica-max-staleness", "0s"];
     let cluster = TestCluster::plan(3, None).with(settings).begun();
     let [leader, follower, _] = roles(&cluster);
-    let (mut direct, mut local) = (connect(&cluster, leader), connect(&cluster, follower));
+    let mut direct = connect(&cluster, leader);
+    let mut local = connect(&cluster, follower);
     expect(&mut direct, &[("MSET a 1 b 2", "OK")]);
     expect(&mut local, &[("MGET a b", "[1 2]"), ("DBSIZE", "2")]);
     assert!(!ask(&mut direct, "INFO commandstats").contains("mget"));
@@ -299,7 +302,8 @@ fn a_scan_returns_every_key_though_other_nodes_continue_it() {
     let [leader, follower, next] = roles(&cluster);
     let pairs: String = (0..500).map(|key| format!(" key:{key} 1")).collect();
     expect(&mut connect(&cluster, leader), &[(&format!("MSET{pairs}"), "OK")]);
-    let (mut keys, mut cursor) = (BTreeSet::new(), "0".to_owned());
+    let mut keys = BTreeSet::new();
+    let mut cursor = "0".to_owned();
     for node in [follower, leader, next, follower, leader] {
         cursor = scan(&mut connect(&cluster, node), cursor, 1, &mut keys);
     }
@@ -412,7 +416,8 @@ fn an_interrupted_replacement_continues_beside_the_rdb_file_of_the_old_store() {
     let mut cluster = TestCluster::plan(3, None).with(REPLICATED);
     cluster.configure(2, &["--save", "3600 1"]);
     let mut cluster = cluster.begun();
-    let (old_id, directory) = (cluster.id(2), cluster.store(2));
+    let old_id = cluster.id(2);
+    let directory = cluster.store(2);
     assert_eq!(cluster.stop(2), Some(0));
     assert!(directory.join("dump.rdb").exists());
     // The directory of a node that was killed just after it had moved its store aside.

@@ -29,7 +29,8 @@ fn open(address: &str, text: &str, awaited: &str) -> (TcpStream, String) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(text.as_bytes()).unwrap();
-    let (mut answer, mut part) = (String::new(), [0; 4096]);
+    let mut answer = String::new();
+    let mut part = [0; 4096];
     while !answer.contains(awaited) {
         let length = stream.read(&mut part).unwrap();
         assert!(length > 0, "{text}: {answer}");

@@ -18,7 +18,8 @@ fn copy(from: &Path, to: &Path) {
 
 /// Takes an image of a node's disk, has the cluster go on with the node, and puts the image back.
 fn put_back(cluster: &mut TestCluster, node: usize, load: &Load) {
-    let (store, image) = (cluster.store(node), cluster.store(node).with_extension("image"));
+    let store = cluster.store(node);
+    let image = cluster.store(node).with_extension("image");
     load.await_more(300);
     cluster.kill(node);
     copy(&store, &image);
@@ -64,7 +65,8 @@ fn a_node_with_writes_that_the_cluster_lost_ends_and_can_be_read() {
     };
     write(&cluster, "first");
     cluster.kill(1);
-    let (store, image) = (cluster.store(1), cluster.store(1).with_extension("image"));
+    let store = cluster.store(1);
+    let image = cluster.store(1).with_extension("image");
     copy(&store, &image);
     cluster.run(1);
     cluster.await_healthy();

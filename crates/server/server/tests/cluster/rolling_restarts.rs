@@ -46,7 +46,8 @@ fn commands_about_all_keys_are_answered_during_rolling_restarts() {
     let clients = cluster.addresses().into_iter().map(|address| {
         let stop = Arc::clone(&stop);
         std::thread::spawn(move || {
-            let (mut refused, mut errors) = (0, Vec::new());
+            let mut refused = 0;
+            let mut errors = Vec::new();
             while !stop.load(Ordering::SeqCst) {
                 // A client library connects again.
                 let Ok(mut connection) = Connection::open(&address) else { continue };

@@ -59,7 +59,8 @@ fn page(node: &mut Connection, cursor: &str, keys: &mut BTreeSet<Vec<u8>>) -> Op
 fn a_scan_does_not_continue_without_a_shard_that_it_began_with() {
     let cluster = filled();
     transfer(&cluster, "all", 0);
-    let (mut node, mut keys) = (Connection::open(cluster.address(0)).unwrap(), BTreeSet::new());
+    let mut node = Connection::open(cluster.address(0)).unwrap();
+    let mut keys = BTreeSet::new();
     let mut cursor = page(&mut node, "0", &mut keys).unwrap();
     transfer(&cluster, "1", 1);
     assert_eq!(page(&mut node, &cursor, &mut keys), None);

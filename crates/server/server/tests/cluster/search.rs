@@ -18,7 +18,8 @@ const BOOKS: u8 = 90;
 const FILLERS: u64 = 150;
 
 fn book(number: u8) -> String {
-    let (title, place) = (["red,fox", "dog"][usize::from(number % 2)], char::from(b'!' + number));
+    let title = ["red,fox", "dog"][usize::from(number % 2)];
+    let place = char::from(b'!' + number);
     format!("HSET book:{number} shelf s{} page {number} title {title} place {place}", number % 7)
 }
 
@@ -99,8 +100,8 @@ fn read_cursor(connection: &mut Connection) -> Vec<String> {
 
 #[test]
 fn shards_answer_as_a_single_server() {
-    let (cluster, server) =
-        (TestCluster::plan(3, 3).timeouts(Timeouts::Medium).begun(), TestServer::new().start());
+    let cluster = TestCluster::plan(3, 3).timeouts(Timeouts::Medium).begun();
+    let server = TestServer::new().start();
     let mut single = server.client();
     (0..BOOKS).map(book).chain([CREATE.to_owned()]).for_each(|line| _ = ask(&mut single, &line));
     cluster.await_spread();
@@ -154,10 +155,12 @@ fn a_search_during_splits_and_a_failover_is_complete_or_fails() {
     fill(&cluster);
     let shards =
         |cluster: &TestCluster| cluster.status(0).unwrap()["shards"].as_array().unwrap().len();
-    let (mut link, is_over) = (connect(&cluster, 0), AtomicBool::new(false));
+    let mut link = connect(&cluster, 0);
+    let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let searches = scope.spawn(|| {
-            let (begun, mut complete) = (Instant::now(), 0);
+            let begun = Instant::now();
+            let mut complete = 0;
             while !is_over.load(Ordering::Relaxed) && begun.elapsed() < 3 * TIMEOUT {
                 let reply = link.ask(&COUNT.split(' ').collect::<Vec<_>>()).unwrap();
                 if !matches!(reply, Reply::Error(_)) {
@@ -167,7 +170,8 @@ fn a_search_during_splits_and_a_failover_is_complete_or_fails() {
             }
             complete
         });
-        let (before, mut client) = (shards(&cluster), Client::new(cluster.addresses()));
+        let before = shards(&cluster);
+        let mut client = Client::new(cluster.addresses());
         (0..200).for_each(|key| write(&mut client, &format!("SET {key} {}", "x".repeat(2000))));
         for node in 0..3 {
             expect(&mut connect(&cluster, node), &[("CONFIG SET shard-split-size 70000", "OK")]);

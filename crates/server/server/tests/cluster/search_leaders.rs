@@ -18,7 +18,8 @@ fn fill(cluster: &TestCluster, leader: usize) -> usize {
         let words: Vec<_> = (0..5000).map(|word| format!("words{}", word % 50)).collect();
         expect(&mut client, &[(&format!("HSET {key} text {}", words.join(",")), "1")]);
     }
-    let (begun, mut count) = (Instant::now(), 0);
+    let begun = Instant::now();
+    let mut count = 0;
     while begun.elapsed() < BUILD_TIME && count < 500 {
         expect(&mut client, &[(&format!("FT.CREATE {count} SCHEMA text TEXT"), "OK")]);
         count += 1;
@@ -78,7 +79,8 @@ fn leadership_goes_to_nodes_whose_indexes_are_ready() {
     let info = ask(&mut reader, "INFO search");
     let line = info.lines().rfind(|it| it.contains("percent=") && !it.contains("percent=100"));
     let name = line.unwrap().split(['=', ',']).nth(1).unwrap();
-    let (search, all) = (format!("FT.SEARCH {name} * LIMIT 0 0"), format!("[{DOCUMENTS}]"));
+    let search = format!("FT.SEARCH {name} * LIMIT 0 0");
+    let all = format!("[{DOCUMENTS}]");
     expect(&mut reader, &[("READONLY", "OK"), (&search, &all)]);
     let complete = ask(&mut reader, "INFO search").matches("percent=100").count();
     assert_eq!(complete, indexes, "the connection is passed on to the leader");

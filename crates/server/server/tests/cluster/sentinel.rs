@@ -91,7 +91,8 @@ fn subscribers_learn_of_a_new_leader_and_a_lone_node_names_none() {
     // node that was killed is replaced, and the last switch leads to the node that is named.
     let mut subscribers: Vec<[Connection; 2]> = Vec::new();
     for node in 0..3 {
-        let (mut by_name, mut by_pattern) = (watched.connect(node), watched.connect(node));
+        let mut by_name = watched.connect(node);
+        let mut by_pattern = watched.connect(node);
         by_name.ask(&["SUBSCRIBE", "+switch-master"]).unwrap();
         by_pattern.ask(&["PSUBSCRIBE", "[-+]s[dl]*"]).unwrap();
         subscribers.push([by_name, by_pattern]);
@@ -100,7 +101,8 @@ fn subscribers_learn_of_a_new_leader_and_a_lone_node_names_none() {
     watched.cluster.kill(old);
     let others = [(old + 1) % 3, (old + 2) % 3];
     let new = watched.await_leader(&others);
-    let (old_words, new_words) = (watched.words(old), watched.words(new));
+    let old_words = watched.words(old);
+    let new_words = watched.words(new);
     for node in others {
         let [by_name, by_pattern] = &mut subscribers[node];
         for name in ["mymaster", "jobs"] {
@@ -263,8 +265,8 @@ fn a_sharded_cluster_has_no_sentinel_port() {
 
 #[test]
 fn the_port_has_tls_if_clients_are_sent_to_tls() {
-    let (mut cluster, directory) =
-        (TestCluster::plan(1, None).with(&["--replicated"]), tempfile::tempdir().unwrap());
+    let mut cluster = TestCluster::plan(1, None).with(&["--replicated"]);
+    let directory = tempfile::tempdir().unwrap();
     let host = cluster.address(0).rsplit_once(':').unwrap().0.to_owned();
     let identity = rcgen::generate_simple_self_signed([host.clone()]).unwrap();
     let files = [("cert", identity.cert.pem()), ("key", identity.signing_key.serialize_pem())];
@@ -273,7 +275,8 @@ fn the_port_has_tls_if_clients_are_sent_to_tls() {
         std::fs::write(&path, pem).unwrap();
         cluster.configure(0, &[&format!("--tls-{kind}-file"), path.to_str().unwrap()]);
     }
-    let (data, sentinel) = (free_port(&host).to_string(), free_port(&host).to_string());
+    let data = free_port(&host).to_string();
+    let sentinel = free_port(&host).to_string();
     cluster.configure(0, &["--tls-port", &data, "--announce-address", &format!("{host}:{data}")]);
     cluster.configure(0, &["--tls-auth-clients", "no", "--sentinel-port", &sentinel]);
     let _cluster = cluster.begun();

@@ -105,7 +105,8 @@ fn thirty_nodes_grow_lose_a_zone_and_shrink() {
 
 /// Waits until the cluster has these nodes and rests, and checks its placement.
 fn await_rest(cluster: &TestCluster, nodes: &[usize], begun: Instant) {
-    let (mut last, mut since) = (None, Instant::now());
+    let mut last = None;
+    let mut since = Instant::now();
     let status = loop {
         std::thread::sleep(Duration::from_secs(4));
         assert!(begun.elapsed() < PHASE_TIMEOUT, "no rest: {:?}", cluster.status(nodes[0]));
@@ -117,7 +118,8 @@ fn await_rest(cluster: &TestCluster, nodes: &[usize], begun: Instant) {
             break status;
         }
     };
-    let (bytes, led) = (imbalance_of_bytes(&status), imbalance_of_led_slots(&status));
+    let bytes = imbalance_of_bytes(&status);
+    let led = imbalance_of_led_slots(&status);
     let resident = nodes.iter().map(|node| private_kibibytes(cluster, *node)).max().unwrap();
     report(&format!(
         "{} nodes, {} shards after {:.0?}, epoch {}; a node holds {bytes:.2} and leads {led:.2} \

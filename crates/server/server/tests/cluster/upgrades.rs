@@ -45,7 +45,8 @@ impl Upgrade {
     /// Replaces the last node by a new one with a release, which gets snapshots from the other two.
     fn replace_node(&mut self, version: u16) {
         self.cluster.set_cluster_version(version);
-        let (old, new) = (self.nodes[2], self.cluster.add());
+        let old = self.nodes[2];
+        let new = self.cluster.add();
         self.lead_with(self.nodes[0]);
         self.cluster.allow_exit(old);
         self.operate(&["remove", &self.cluster.id(old).to_string()]);
@@ -65,8 +66,8 @@ impl Upgrade {
     }
 
     fn write_values(&mut self) {
-        let (prefix, mut client) =
-            (self.written.len().to_string(), Client::new(self.cluster.running()));
+        let prefix = self.written.len().to_string();
+        let mut client = Client::new(self.cluster.running());
         fill(&mut client, &prefix);
         let read = contents(&mut client, &prefix);
         self.written.push((prefix, read));

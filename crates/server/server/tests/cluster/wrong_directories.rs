@@ -40,7 +40,8 @@ fn a_node_whose_disk_was_wiped_does_not_go_on_under_its_id() {
     load.await_more(300);
     cluster.kill(1);
     let store = cluster.store(1);
-    let (client, peer) = (cluster.address(1).to_owned(), cluster.peer(1).to_owned());
+    let client = cluster.address(1).to_owned();
+    let peer = cluster.peer(1).to_owned();
     // Its log is lost, and who it is is not.
     std::fs::remove_dir_all(store.join("segments")).unwrap();
     assert_refused(&mut cluster.serve(&store, &client, &peer), &["its log was lost", "--lost"]);

@@ -23,7 +23,8 @@ fn words(value: &Value) -> String {
 
 /// The commands after `position`, and the position after them or the error.
 fn read(client: &mut Connection, position: &str) -> (Vec<String>, RedisResult<String>) {
-    let (mut commands, mut position) = (Vec::new(), position.to_owned());
+    let mut commands = Vec::new();
+    let mut position = position.to_owned();
     loop {
         let page = match run(client, &format!("CHANGES {position} COUNT 7")) {
             Ok(page) => page.into_sequence().unwrap(),
@@ -72,7 +73,8 @@ fn data_and_changes_agree_after_a_crash_at_any_call() {
         }
         for plan in disk.plans() {
             let machine = start(&disk.crashed_image(plan), HOUR);
-            let (mut client, what) = (machine.client(), format!("call {call}, {plan:?}"));
+            let mut client = machine.client();
+            let what = format!("call {call}, {plan:?}");
             let (found, end) = read(&mut client, "0");
             assert_eq!(found, all[..found.len()], "{what}");
             if let Err(error) = end {
@@ -109,7 +111,8 @@ fn a_new_deadline_of_a_field_is_the_same_change_in_a_hash_of_any_size() {
             // The value is copied once, however often its field is named.
             ("HSET k f2 a f2 b f2 last", "HSET k f2 last"),
         ] {
-            let (position, named) = (now(&mut client), format!(" {key} "));
+            let position = now(&mut client);
+            let named = format!(" {key} ");
             run(&mut client, &command.replace(" k ", &named)).unwrap();
             let found = changes(&mut client, &position).unwrap().0.join(", ");
             assert_eq!(found, expected.replace(" k ", &named));

@@ -53,7 +53,8 @@ impl Cold {
     /// The last reply, if no page was in memory before. Any thread may load the pages: a script may
     /// move to its own, and maintenance may be faster than the request.
     fn send_cold(&mut self, lines: &[&str]) -> Reply {
-        let (loaded, waits) = (self.disk.bytes_loaded(), self.disk.cold_reads_of(WORKERS));
+        let loaded = self.disk.bytes_loaded();
+        let waits = self.disk.cold_reads_of(WORKERS);
         self.disk.evict_pages();
         let reply = self.send(lines).pop().unwrap();
         assert!(self.disk.bytes_loaded() > loaded, "{lines:?} needs no disk");

@@ -66,7 +66,8 @@ fn a_field_remains_if_the_last_deadline_of_its_hash_cannot_be_read() {
     let disk = SimDisk::new();
     let machine = Machine::start(&disk, Durability::Always);
     let mut client = machine.client();
-    let (early, late) = (4_102_444_700_000_u64, 4_102_444_800_000_u64);
+    let early = 4_102_444_700_000_u64;
+    let late = 4_102_444_800_000_u64;
     let long = "x".repeat(9000);
     run(&mut client, &format!("HSETEX h PXAT {early} FIELDS 2 a 1 long {long}")).unwrap();
     // With this name, the deadline is a record of its own.

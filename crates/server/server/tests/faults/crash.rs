@@ -41,7 +41,8 @@ fn client(socket: &std::path::Path, number: usize) -> Known {
             Err(_) => return known,
         }
         known.pair.1 += 1;
-        let (left, right) = (format!("left:{number}"), format!("right:{number}"));
+        let left = format!("left:{number}");
+        let right = format!("right:{number}");
         let mut pipeline = redis::pipe();
         pipeline.atomic();
         pipeline.cmd("SET").arg(&left).arg(known.pair.1);

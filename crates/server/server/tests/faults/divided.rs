@@ -61,7 +61,8 @@ fn contents(client: &mut Connection) -> [Value; READS.len()] {
 
 #[test]
 fn a_crash_leaves_each_value_as_before_or_after_its_command() {
-    let (writes, whole) = (writes(), Machine::start(&SimDisk::new(), Durability::Always));
+    let writes = writes();
+    let whole = Machine::start(&SimDisk::new(), Durability::Always);
     let client = &mut whole.client();
     let mut states = vec![contents(client)];
     for line in &writes {

@@ -60,7 +60,8 @@ fn replace(client: &mut Connection, data: &Pipeline) -> RedisResult<()> {
 
 /// Waits until the server has no staged key, and clients can remove keys.
 fn await_clean(machine: &Machine) {
-    let (store, mut client) = (machine.server().data.store_for_tests(), machine.client());
+    let store = machine.server().data.store_for_tests();
+    let mut client = machine.client();
     eventually("the replacement ends", || {
         let is_staged =
             store.keyspaces().iter().any(|it| it.name.starts_with("staged") && it.len > 0);
@@ -70,7 +71,8 @@ fn await_clean(machine: &Machine) {
 
 #[test]
 fn a_crash_at_any_call_leaves_all_old_or_all_new_data() {
-    let (old, new) = (data("old", 20), Arc::new(data("new", 30)));
+    let old = data("old", 20);
+    let new = Arc::new(data("new", 30));
     let expected = [contents_of(&old), contents_of(&new)];
     let is_exhaustive = std::env::var_os("ARYAVARTH_EXHAUSTIVE").is_some();
     let modes = [Durability::Os, Durability::Always];
@@ -79,7 +81,8 @@ fn a_crash_at_any_call_leaves_all_old_or_all_new_data() {
         for call in 1.. {
             let disk = SimDisk::new();
             let mut machine = filled(&disk, durability, &old);
-            let (mut client, new) = (machine.client(), Arc::clone(&new));
+            let mut client = machine.client();
+            let new = Arc::clone(&new);
             disk.crash_at(disk.calls() + call);
             let client = thread::spawn(move || replace(&mut client, &new).is_ok());
             eventually("an end or a crash", || client.is_finished() || disk.is_crashed());
@@ -115,7 +118,8 @@ fn a_full_disk_leaves_all_old_or_all_new_data() {
     long_value.set("long", noise(400_000));
     let old = data("old", 20);
     for (new, keep) in [(&short_values, 0), (&short_values, 3600), (&long_value, 0)] {
-        let (expected, mut outcomes) = ([contents_of(&old), contents_of(new)], [0; 2]);
+        let expected = [contents_of(&old), contents_of(new)];
+        let mut outcomes = [0; 2];
         for capacity in (700..2800).step_by(200) {
             let disk = SimDisk::new();
             disk.set_capacity(capacity << 10);

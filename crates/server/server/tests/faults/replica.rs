@@ -93,14 +93,17 @@ fn has_later_sequences(disk: SimDisk, dir: &Path) -> bool {
 /// unless a power failure had left a gap in its sequence numbers.
 fn crash_during(writes: &str, durability: &str) -> u64 {
     const READS: &str = "DBSIZE, LLEN list, LLEN long, STRLEN text, SELECT 2, DBSIZE, LLEN list";
-    let (source, dir, before) = (source(), tempfile::tempdir().unwrap(), SimDisk::new());
+    let source = source();
+    let dir = tempfile::tempdir().unwrap();
+    let before = SimDisk::new();
     let start =
         |disk: &SimDisk| Replica::start(disk, dir.path(), &source, &[("durability", durability)]);
     send(&source, "RPUSH list a");
     start(&before).catch_up(&source);
     assert!(!send(&source, writes).iter().any(Reply::has_error));
     let expected = send(&source, READS);
-    let (mut crashes, mut after_gaps) = (0, 0);
+    let mut crashes = 0;
+    let mut after_gaps = 0;
     for call in 1.. {
         let Some(disk) =
             crashed_at(call, &before, dir.path(), &source, &[("durability", durability)])
@@ -140,7 +143,9 @@ fn a_crash_during_swapdb_neither_repeats_nor_skips_it() {
 
 #[test]
 fn a_replica_that_has_begun_a_flush_does_not_continue_a_history_without_it() {
-    let (old, dir, before) = (source(), tempfile::tempdir().unwrap(), SimDisk::new());
+    let old = source();
+    let dir = tempfile::tempdir().unwrap();
+    let before = SimDisk::new();
     let sibling = source();
     send(&sibling, &format!("REPLICAOF 127.0.0.1 {}", old.port()));
     send(&old, "SET a 1, SET b 2");
@@ -159,7 +164,8 @@ fn a_replica_that_has_begun_a_flush_does_not_continue_a_history_without_it() {
 
 /// Writes `count` keys of a kilobyte that cannot be compressed.
 fn fill(source: &Embedded, count: usize) {
-    let (mut requests, mut random) = (Vec::new(), fastrand::Rng::new());
+    let mut requests = Vec::new();
+    let mut random = fastrand::Rng::new();
     let mut value = [0; 1000];
     for key in 0..count {
         random.fill(&mut value);
@@ -170,7 +176,9 @@ fn fill(source: &Embedded, count: usize) {
 
 #[test]
 fn a_replica_resumes_once_its_disk_has_room_again() {
-    let (source, dir, disk) = (source(), tempfile::tempdir().unwrap(), SimDisk::new());
+    let source = source();
+    let dir = tempfile::tempdir().unwrap();
+    let disk = SimDisk::new();
     let replica = Replica::start(&disk, dir.path(), &source, &[]);
     replica.catch_up(&source);
     disk.fill();
@@ -191,8 +199,10 @@ fn the_old_data_makes_room_for_a_snapshot_only_if_that_fits_then() {
         (5000, "swapdb", Some("does not fit beside the old data")),
         (10_000, "disabled", Some("enlarge the volume")),
     ] {
-        let (old, new) = (source(), source());
-        let (dir, disk) = (tempfile::tempdir().unwrap(), SimDisk::new());
+        let old = source();
+        let new = source();
+        let dir = tempfile::tempdir().unwrap();
+        let disk = SimDisk::new();
         disk.set_capacity(9 << 20);
         fill(&old, 4999);
         fill(&new, keys);

@@ -28,7 +28,8 @@ fn crash_at(call: u64) -> bool {
     let disk = SimDisk::new();
     let mut machine = Machine::start(&disk, Durability::Always);
     disk.crash_at(disk.calls() + call);
-    let (mut client, mut acknowledged) = (machine.client(), 0);
+    let mut client = machine.client();
+    let mut acknowledged = 0;
     for step in 1..=STEPS {
         let mut script = redis::cmd("EVAL");
         script.arg(SCRIPT).arg(3).arg("left").arg("right").arg("runs").arg(step);

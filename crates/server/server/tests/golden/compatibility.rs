@@ -56,7 +56,8 @@ fn peers() -> Vec<(String, Commands)> {
             continue;
         }
         let mut words = line.split(' ').map(str::to_owned);
-        let (name, arity) = (words.next().unwrap(), words.next().unwrap().parse().ok());
+        let name = words.next().unwrap();
+        let arity = words.next().unwrap().parse().ok();
         peers.last_mut().unwrap().1.insert(name, Syntax { arity, keywords: words.collect() });
     }
     for line in lines(&path("redis/module_commands.txt")) {
@@ -101,7 +102,8 @@ fn add_commands(client: &mut Connection, all_docs: &Reply, commands: &mut Comman
 }
 
 fn own_commands() -> Commands {
-    let (mut host, mut commands) = (Host::new(), Commands::new());
+    let mut host = Host::new();
+    let mut commands = Commands::new();
     let mut client = Connection::at_socket(&host.socket()).unwrap();
     let docs = client.ask(&["COMMAND", "DOCS"]).unwrap();
     add_commands(&mut client, &docs, &mut commands);
@@ -129,7 +131,8 @@ fn named<'l>(requests: impl Iterator<Item = &'l str>) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for request in requests.map(str::to_lowercase) {
         let mut words = request.split_whitespace();
-        let (first, second) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+        let first = words.next().unwrap_or_default();
+        let second = words.next().unwrap_or_default();
         for name in first.split('|') {
             names.insert(name.to_owned());
             names.extend(second.split('|').map(|subcommand| format!("{name}|{subcommand}")));
@@ -165,12 +168,17 @@ fn shortcomings(own: &Syntax, peer: &Syntax) -> Vec<String> {
 }
 
 fn page() -> String {
-    let (peers, own) = (peers(), own_commands());
-    let (differences, compared, scripted) = (differences(&own), compared(), scripted());
+    let peers = peers();
+    let own = own_commands();
+    let differences = differences(&own);
+    let compared = compared();
+    let scripted = scripted();
     let names: BTreeSet<&String> = peers.iter().flat_map(|(_, it)| it.keys()).collect();
-    let (mut rows, mut counts) = (String::new(), BTreeMap::<_, usize>::new());
+    let mut rows = String::new();
+    let mut counts = BTreeMap::<_, usize>::new();
     for name in names {
-        let (mut cells, mut notes) = (Vec::new(), Vec::new());
+        let mut cells = Vec::new();
+        let mut notes = Vec::new();
         for (peer, commands) in &peers {
             let verdict = match (own.get(name), commands.get(name)) {
                 (_, None) => "–",
@@ -201,7 +209,8 @@ fn page() -> String {
         page +=
             &format!("| {peer} | {} |\n", ["same", "different", "absent"].map(count).join(" | "));
     }
-    let (redis, valkey) = (&peers[0].0, &peers[1].0);
+    let redis = &peers[0].0;
+    let valkey = &peers[1].0;
     page + &format!(
         "\n| command | {redis} | {valkey} | tests | note |\n|---|---|---|---|---|\n{rows}"
     )
@@ -209,7 +218,8 @@ fn page() -> String {
 
 #[test]
 fn the_page_is_fresh() {
-    let (file, page) = (path("../../../../docs/compatibility.md"), page());
+    let file = path("../../../../docs/compatibility.md");
+    let page = page();
     if std::env::var_os("UPDATE").is_some_and(|update| update == "1") {
         fs::write(&file, &page).unwrap();
     }

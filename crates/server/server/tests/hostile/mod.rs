@@ -119,7 +119,8 @@ fn request(words: &[&[u8]]) -> Vec<u8> {
 #[test]
 fn a_malformed_stored_value_is_not_restored() {
     let host = Host::start(&[]);
-    let (mut client, refused) = (host.client(), "-ERR Bad data format\r\n");
+    let mut client = host.client();
+    let refused = "-ERR Bad data format\r\n";
     // The list has one item less than it states.
     let list = sealed::seal_value(b"list", b"\x02\0\0\0\x01a\x01", ValueType::List.tag());
     // A root would give a client the elements of another key.

@@ -28,7 +28,8 @@ fn an_addition_to_a_filter_of_100_mb_writes_only_its_chunks() {
     test.run(&[1, 0].map(|is_new| Step::integer("BF.ADD filter item".to_owned(), is_new)), "added");
     let after = written(&mut test);
     // A chunk for each of 8 bits, the root and the owner.
-    let (records, bytes) = (after.0 - before.0, after.1 - before.1);
+    let records = after.0 - before.0;
+    let bytes = after.1 - before.1;
     assert!((3..=10).contains(&records) && bytes < 6000, "{records} records, {bytes} bytes");
     let exists = |item, count| Step::integer(format!("BF.EXISTS filter {item}"), count);
     test.run(&[exists("item", 1), exists("other", 0)], "after a restart");

@@ -34,7 +34,8 @@ fn run_script(test: &mut Test, steps: &[Step], context: &str) {
 }
 
 fn run(durability: &str, memory_budget: &str, seed: u64) {
-    let (disk, mut random) = (SimDisk::new(), Rng::with_seed(seed));
+    let disk = SimDisk::new();
+    let mut random = Rng::with_seed(seed);
     let setup = TestServer::new().set("dir", "/store").set("segment-size", 256 << 10);
     let setup = setup.set("durability", durability).set("memory-budget", memory_budget);
     let mut test = Test::of(Embedded::start_by(setup, |config, sources| {

@@ -18,7 +18,8 @@ struct Commands {
 
 impl Commands {
     fn of_server() -> Commands {
-        let (server, mut commands) = (TestServer::new().start(), Commands::default());
+        let server = TestServer::new().start();
+        let mut commands = Commands::default();
         commands.add(&server.client().ask(&["COMMAND"]).unwrap());
         commands
     }
@@ -63,7 +64,8 @@ fn log_size(client: &mut Connection) -> u64 {
 
 /// The average bytes of each command of a row. Each command is a batch of its own.
 fn appended(client: &mut Connection, subject: &mut Subject, row: &[&str]) -> Vec<u64> {
-    let (mut samples, mut before) = (vec![Vec::new(); row.len()], log_size(client));
+    let mut samples = vec![Vec::new(); row.len()];
+    let mut before = log_size(client);
     for _ in 0..OPERATIONS {
         for (line, samples) in subject.next_operation(row).into_iter().zip(&mut samples) {
             execute(client, &[line]);
@@ -78,7 +80,8 @@ fn appended(client: &mut Connection, subject: &mut Subject, row: &[&str]) -> Vec
 /// A line for each command that appends too much, or that changes nothing and so proves nothing.
 fn offenders(section: &Section, commands: &Commands) -> Vec<String> {
     let server = TestServer::new().set("durability", "interval:1s").start();
-    let (client, mut found) = (&mut server.client(), Vec::new());
+    let client = &mut server.client();
+    let mut found = Vec::new();
     for row in section.rows.iter().filter(|row| row.iter().any(|it| commands.writes(it))) {
         let measure = |size: &usize| {
             let mut subject = Subject::new(client, section, *size, row);

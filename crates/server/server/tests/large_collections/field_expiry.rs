@@ -22,8 +22,10 @@ fn expire(test: &mut Test, names: &[String]) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn expired_fields_are_invisible_and_then_removed() {
-    let (mut test, fields) = (Test::new("os"), FIELDS as u64);
-    let (brief, lasting) = (names("brief"), names("lasting"));
+    let mut test = Test::new("os");
+    let fields = FIELDS as u64;
+    let brief = names("brief");
+    let lasting = names("lasting");
     let long = "x".repeat(9000);
     let mut steps = vec![Step::integer(format!("HSET hash {} {long}", lasting[0]), 1)];
     steps.extend(lasting[1..].iter().map(|name| Step::integer(format!("HSET hash {name} 1"), 1)));

@@ -5,7 +5,8 @@ use super::step::Step;
 
 #[test]
 fn imported_hashes_can_be_large() {
-    let (mut test, long) = (Test::new("os"), "x".repeat(9000));
+    let mut test = Test::new("os");
+    let long = "x".repeat(9000);
     let steps = [
         Step::ok("HIMPORT PREPARE set name text".to_owned()),
         Step::ok(format!("HIMPORT SET hash set first {long}")),

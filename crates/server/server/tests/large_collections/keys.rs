@@ -17,7 +17,8 @@ pub fn key<V: Value>(number: usize) -> String {
 /// A random command that moves, copies, or removes a collection.
 pub fn step<V: Value>(values: &mut [V; KEYS], random: &mut Rng) -> Step {
     let [from, to] = [(); 2].map(|()| random.usize(..KEYS));
-    let (source, target) = (key::<V>(from), key::<V>(to));
+    let source = key::<V>(from);
+    let target = key::<V>(to);
     let exists = values[from] != V::default();
     match random.u8(..5) {
         0 if exists => {

@@ -24,9 +24,11 @@ const SCRIPT: &str = "for\tn=1,tonumber(ARGV[1])\tdo\tredis.call('RPUSH',KEYS[1]
 
 impl Lists {
     fn change(&mut self, number: usize, random: &mut Rng) -> Step {
-        let (key, list) = (key::<List>(number), &mut self.0[number]);
+        let key = key::<List>(number);
+        let list = &mut self.0[number];
         let items: Vec<String> = (0..random.usize(1..4)).map(|_| item(random)).collect();
-        let (line, count) = (items.join(" "), random.usize(1..4).min(list.len()));
+        let line = items.join(" ");
+        let count = random.usize(1..4).min(list.len());
         match random.u8(..9) {
             0 => {
                 list.extend(items);
@@ -54,7 +56,8 @@ impl Lists {
                 Step::integer(format!("LREM {key} {most} {}", items[0]), removed)
             }
             6 => {
-                let (start, stop) = (random.i64(-20..3), random.i64(-4..20));
+                let start = random.i64(-20..3);
+                let stop = random.i64(-4..20);
                 *list = list[places(start, stop, list.len())].to_vec();
                 Step::ok(format!("LTRIM {key} {start} {stop}"))
             }
@@ -91,7 +94,8 @@ impl Lists {
         let [is_left, to_left, is_exact, keeps_order] = [(); 4].map(|()| random.bool());
         let [end, other] = [is_left, to_left].map(|left| if left { "LEFT" } else { "RIGHT" });
         let selector = if is_exact { "EXACTLY" } else { "COUNT" };
-        let (most, order) = (random.usize(1..10), if keeps_order { "BULK" } else { "OBO" });
+        let most = random.usize(1..10);
+        let order = if keeps_order { "BULK" } else { "OBO" };
         let keys = [from, to].map(key::<List>).join(" ");
         let line = format!("LMOVEM {keys} {end} {other} {selector} {most} {order}");
         let source = &mut self.0[from];
@@ -111,8 +115,10 @@ impl Lists {
     }
 
     fn read(&self, number: usize, random: &mut Rng) -> Step {
-        let (key, list) = (key::<List>(number), &self.0[number]);
-        let (start, stop) = (random.i64(-10..10), random.i64(-10..10));
+        let key = key::<List>(number);
+        let list = &self.0[number];
+        let start = random.i64(-10..10);
+        let stop = random.i64(-10..10);
         match random.u8(..4) {
             0 => Step::integer(format!("LLEN {key}"), list.len()),
             1 => {

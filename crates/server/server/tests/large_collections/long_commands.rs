@@ -286,7 +286,8 @@ fn a_long_write_delays_only_the_writers_of_its_keys() {
     ];
     let is_over = AtomicBool::new(false);
     let repeat = |run: fn(&mut Client, &mut Client)| {
-        let ([mut one, mut other], is_over) = ([(); 2].map(|()| Client::new(&test)), &is_over);
+        let [mut one, mut other] = [(); 2].map(|()| Client::new(&test));
+        let is_over = &is_over;
         move || {
             let mut count = 0;
             while !is_over.load(Ordering::Relaxed) {

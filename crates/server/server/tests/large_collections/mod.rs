@@ -126,14 +126,16 @@ fn check(steps: &[Step], replies: &[Reply], context: &str) {
     for (number, (step, reply)) in steps.iter().zip(replies).enumerate() {
         if !step.expected.is_met(reply) {
             let before: Vec<String> = steps[..number].iter().map(Step::shown).collect();
-            let (shown, expected) = (step.shown(), &step.expected);
+            let shown = step.shown();
+            let expected = &step.expected;
             panic!("{context}, after {before:#?}: {shown}\nnot {reply:?}, but {expected:?}");
         }
     }
 }
 
 fn run(durability: &'static str, seed: u64, rounds: usize) {
-    let (mut random, mut test) = (Rng::with_seed(seed), Test::new(durability));
+    let mut random = Rng::with_seed(seed);
+    let mut test = Test::new(durability);
     for round in 0..rounds {
         let context = format!("{durability}, seed {seed}, round {round}");
         let steps = test.draw(&mut random);

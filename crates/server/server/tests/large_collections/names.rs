@@ -30,7 +30,8 @@ pub struct Sets([Set; KEYS]);
 
 /// A name, most of the time one that exists.
 pub fn name<'n>(names: impl ExactSizeIterator<Item = &'n String>, random: &mut Rng) -> String {
-    let (mut names, count) = (names, random.usize(..8));
+    let mut names = names;
+    let count = random.usize(..8);
     match names.len() {
         length if length > 0 && count > 0 => names.nth(random.usize(..length)).unwrap().clone(),
         _ => format!("name{}", random.u8(..40)),
@@ -39,11 +40,13 @@ pub fn name<'n>(names: impl ExactSizeIterator<Item = &'n String>, random: &mut R
 
 impl Hashes {
     fn change(&mut self, number: usize, random: &mut Rng) -> Step {
-        let (key, hash) = (key::<Hash>(number), &mut self.0[number]);
+        let key = key::<Hash>(number);
+        let hash = &mut self.0[number];
         let names = [(); 3].map(|()| name(hash.keys(), random));
         match random.u8(..4) {
             0 | 1 => {
-                let (before, mut line) = (hash.len(), format!("HSET {key}"));
+                let before = hash.len();
+                let mut line = format!("HSET {key}");
                 for name in names {
                     let value = random.u8(..).to_string();
                     line += &format!(" {name} {value}");
@@ -66,14 +69,17 @@ impl Hashes {
     }
 
     fn change_lifetime(&mut self, number: usize, random: &mut Rng) -> Step {
-        let (key, hash) = (key::<Hash>(number), &mut self.0[number]);
-        let (name, seconds) = (name(hash.keys(), random), if random.bool() { 2000 } else { 5000 });
+        let key = key::<Hash>(number);
+        let hash = &mut self.0[number];
+        let name = name(hash.keys(), random);
+        let seconds = if random.bool() { 2000 } else { 5000 };
         match random.u8(..7) {
             // The key expires with the last field from then on.
             0 if !hash.is_empty() => {
                 hash.values_mut().for_each(|(_, lifetime)| *lifetime = Some(seconds));
                 let names: Vec<&str> = hash.keys().map(String::as_str).collect();
-                let (count, names) = (names.len(), names.join(" "));
+                let count = names.len();
+                let names = names.join(" ");
                 let line = format!("HEXPIRE {key} {seconds} FIELDS {count} {names}");
                 Step::integers(line, vec![1; count])
             }
@@ -118,7 +124,8 @@ impl Hashes {
     }
 
     fn read(&self, number: usize, random: &mut Rng) -> Step {
-        let (key, hash) = (key::<Hash>(number), &self.0[number]);
+        let key = key::<Hash>(number);
+        let hash = &self.0[number];
         let name = name(hash.keys(), random);
         match random.u8(..5) {
             0 => Step::integer(format!("HLEN {key}"), hash.len()),
@@ -151,7 +158,9 @@ fn lifetimes(number: usize, hash: &Hash) -> Step {
     let mut ranges: Vec<RangeInclusive<i64>> = hash.values().map(range).collect();
     ranges.push(RangeInclusive::new(-2, -2));
     let names: Vec<&str> = hash.keys().map(String::as_str).chain(["missing"]).collect();
-    let (key, count, names) = (key::<Hash>(number), names.len(), names.join(" "));
+    let key = key::<Hash>(number);
+    let count = names.len();
+    let names = names.join(" ");
     Step::new(format!("HTTL {key} FIELDS {count} {names}"), Expected::Within(ranges))
 }
 
@@ -186,9 +195,11 @@ impl Model for Hashes {
 
 impl Sets {
     fn change(&mut self, number: usize, random: &mut Rng) -> Step {
-        let (key, set) = (key::<Set>(number), &mut self.0[number]);
+        let key = key::<Set>(number);
+        let set = &mut self.0[number];
         let names = [(); 3].map(|()| name(set.iter(), random));
-        let (line, before) = (names.join(" "), set.len());
+        let line = names.join(" ");
+        let before = set.len();
         match random.u8(..20) {
             0..8 => {
                 set.extend(names);
@@ -210,7 +221,8 @@ impl Sets {
                 Step::integer(format!("SUNIONSTORE {keys}"), self.0[target].len())
             }
             _ => {
-                let (name, to) = (&names[0], random.usize(..KEYS));
+                let name = &names[0];
+                let to = random.usize(..KEYS);
                 let was_there = set.remove(name);
                 if was_there {
                     self.0[to].insert(name.clone());
@@ -222,7 +234,8 @@ impl Sets {
     }
 
     fn read(&self, number: usize, random: &mut Rng) -> Step {
-        let (key, set) = (key::<Set>(number), &self.0[number]);
+        let key = key::<Set>(number);
+        let set = &self.0[number];
         let name = name(set.iter(), random);
         match random.u8(..4) {
             0 => Step::integer(format!("SCARD {key}"), set.len()),

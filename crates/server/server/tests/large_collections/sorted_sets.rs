@@ -37,10 +37,13 @@ fn remove(set: &mut SortedSet, members: &[(i64, String)]) {
 
 impl SortedSets {
     fn change(&mut self, number: usize, random: &mut Rng) -> Step {
-        let (key, set) = (key::<SortedSet>(number), &mut self.0[number]);
+        let key = key::<SortedSet>(number);
+        let set = &mut self.0[number];
         let names = [(); 3].map(|()| name(set.keys(), random));
-        let (before, mut members) = (set.len(), in_order(set));
-        let (start, stop) = (random.i64(-5..5), random.i64(-5..5));
+        let before = set.len();
+        let mut members = in_order(set);
+        let start = random.i64(-5..5);
+        let stop = random.i64(-5..5);
         match random.u8(..12) {
             0..4 => {
                 let mut line = format!("ZADD {key}");
@@ -88,10 +91,13 @@ impl SortedSets {
 
     /// Moves members to any set. Nothing moves if that is the same one.
     fn transfer(&mut self, number: usize, random: &mut Rng) -> Step {
-        let (to, count) = (random.usize(..KEYS), random.usize(1..4));
-        let (start, stop) = (random.i64(-5..5), random.i64(-5..5));
+        let to = random.usize(..KEYS);
+        let count = random.usize(1..4);
+        let start = random.i64(-5..5);
+        let stop = random.i64(-5..5);
         let keys = [number, to].map(key::<SortedSet>).join(" ");
-        let (set, mut members) = (&self.0[number], in_order(&self.0[number]));
+        let set = &self.0[number];
+        let mut members = in_order(&self.0[number]);
         let line = match random.u8(..4) {
             0 => format!("ZMOVE {keys} MIN COUNT {count}"),
             1 => {
@@ -125,9 +131,12 @@ impl SortedSets {
     }
 
     fn read(&self, number: usize, random: &mut Rng) -> Step {
-        let (key, set) = (key::<SortedSet>(number), &self.0[number]);
-        let (name, mut members) = (name(set.keys(), random), in_order(set));
-        let (start, stop) = (random.i64(-12..12), random.i64(-12..12));
+        let key = key::<SortedSet>(number);
+        let set = &self.0[number];
+        let name = name(set.keys(), random);
+        let mut members = in_order(set);
+        let start = random.i64(-12..12);
+        let stop = random.i64(-12..12);
         let inside = |(score, _): &&(i64, String)| (start..=stop).contains(score);
         match random.u8(..8) {
             0 => Step::integer(format!("ZCARD {key}"), set.len()),

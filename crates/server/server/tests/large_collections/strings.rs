@@ -45,7 +45,8 @@ fn get(number: usize, text: &[u8]) -> Step {
 
 impl Strings {
     fn change(&mut self, number: usize, random: &mut Rng) -> Step {
-        let (key, text) = (key::<Text>(number), &mut self.0[number]);
+        let key = key::<Text>(number);
+        let text = &mut self.0[number];
         let at = random.usize(..END);
         match random.u8(..12) {
             0 => {
@@ -73,8 +74,10 @@ impl Strings {
                 Step::new(line, Expected::Reply(Reply::Array(replies)))
             }
             _ => {
-                let (bit, is_set) = (random.usize(..8), random.bool());
-                let (mask, byte) = (0x80 >> bit, *text.get(at).unwrap_or(&0));
+                let bit = random.usize(..8);
+                let is_set = random.bool();
+                let mask = 0x80 >> bit;
+                let byte = *text.get(at).unwrap_or(&0);
                 overwrite(text, at, &[if is_set { byte | mask } else { byte & !mask }]);
                 let line = format!("SETBIT {key} {} {}", at * 8 + bit, u8::from(is_set));
                 Step::integer(line, usize::from(byte & mask != 0))
@@ -83,8 +86,10 @@ impl Strings {
     }
 
     fn read(&self, number: usize, random: &mut Rng) -> Step {
-        let (key, text) = (key::<Text>(number), &self.0[number]);
-        let (from, length) = (random.usize(..END), random.usize(1..10_000));
+        let key = key::<Text>(number);
+        let text = &self.0[number];
+        let from = random.usize(..END);
+        let length = random.usize(1..10_000);
         match random.u8(..8) {
             0 => Step::integer(format!("STRLEN {key}"), text.len()),
             1 => {

@@ -75,7 +75,8 @@ fn note(change: isize) {
     if before / STEP != (before + change) / STEP
         && let Ok(Some(it)) = MEASUREMENT.lock().as_deref_mut()
     {
-        let (allocated, peaks) = (allocated() - it.allocated_before, &mut it.peaks);
+        let allocated = allocated() - it.allocated_before;
+        let peaks = &mut it.peaks;
         peaks.allocated = peaks.allocated.max(allocated);
         peaks.counted =
             peaks.counted.max(it.server.data.memory().total() as isize - it.counted_before);

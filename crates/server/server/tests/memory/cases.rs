@@ -128,7 +128,8 @@ pub struct Shape {
 impl Shape {
     /// Whether the case has a word that this shape makes longer, or else a repetition.
     pub fn enlarges(&self, case: &Case) -> bool {
-        let (text, few) = (case.fixtures() + &case.text, Shape { many: 2, ..*self });
+        let text = case.fixtures() + &case.text;
+        let few = Shape { many: 2, ..*self };
         let plain = match (self.long, self.width) {
             ([], 0) => Shape { many: 4, ..few },
             _ => Shape { long: &[], width: 0, ..few },

@@ -40,7 +40,8 @@ impl Observed {
             ("changes-keep", "1h"),
             ("client-output-buffer-limit", "pubsub 0 0 0"),
         ]);
-        let (mut subscriber, mut monitor) = (host.client(), host.client());
+        let mut subscriber = host.client();
+        let mut monitor = host.client();
         let patterns = (0..PATTERNS).map(|it| format!("__keyspace@0__:k[:{it}][1-4]??"));
         let patterns = patterns.fold(cmd("PSUBSCRIBE").arg("*"), Command::arg);
         subscriber.run(&[words("HELLO 3"), words("CLIENT TRACKING ON BCAST"), patterns]);
@@ -84,7 +85,8 @@ impl Observed {
             .find_map(|it| if let Value::Bulk(bytes) = it { Some(bytes) } else { None });
         let requests = shape.requests(during, &dump.unwrap_or_default());
         self.await_messages();
-        let (server, mut error) = (self.host.server().clone(), None);
+        let server = self.host.server().clone();
+        let mut error = None;
         let peaks = allocator::measure(&server, || {
             error = client.error(&requests);
             self.await_messages();
@@ -96,7 +98,8 @@ impl Observed {
 /// Runs the cases that contain one of the texts between the commas of `chosen`.
 fn check(chosen: &str, shapes: impl IntoIterator<Item = Shape>) {
     let _process = allocator::exclusive();
-    let (only, mut faults) = (std::env::var("ONLY").ok(), Vec::new());
+    let only = std::env::var("ONLY").ok();
+    let mut faults = Vec::new();
     let mut cases = cases::all();
     let chosen = only.as_deref().unwrap_or(chosen);
     cases.retain(|case| chosen.split(',').any(|it| case.text.contains(it)));

@@ -46,7 +46,8 @@ pub struct Client {
 impl Client {
     /// The replies and messages up to the end of these requests. `None` if the connection ends.
     pub fn ask(&mut self, requests: &[Command]) -> Option<Vec<Value>> {
-        let (mut bytes, mut replies) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut replies = Vec::new();
         requests.iter().chain([&cmd("ECHO").arg("end")]).for_each(|it| it.pack_into(&mut bytes));
         self.connection.send(&bytes).ok()?;
         loop {

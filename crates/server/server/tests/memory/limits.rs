@@ -44,7 +44,8 @@ fn subscriber(host: &Host, patterns: usize) -> Client {
 
 #[test]
 fn a_sort_by_one_long_value_is_refused() {
-    let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT]));
+    let _process = allocator::exclusive();
+    let host = Host::start(&[LIMIT]);
     host.client().run(&requests("RPUSH l { 1 }", 2000));
     host.client().run(&[words("SET v1").arg(vec![b'x'; 1 << 20])]);
     assert_refused(&host, &[words("SORT l BY v* ALPHA")]);
@@ -65,7 +66,8 @@ fn many_messages_for_many_patterns_end_only_their_subscriber() {
 
 #[test]
 fn many_events_arrive_in_order_at_earlier_subscribers_only() {
-    let (_process, host) = (allocator::exclusive(), Host::start(&[EVENTS, ("io-threads", "2")]));
+    let _process = allocator::exclusive();
+    let host = Host::start(&[EVENTS, ("io-threads", "2")]);
     let mut early = [subscriber(&host, 2), subscriber(&host, 2)];
     host.client().run(&requests("MSET { key 1 } ; DEL k:1", 2000));
     let mut late = subscriber(&host, 2);
@@ -88,7 +90,8 @@ fn many_events_arrive_in_order_at_earlier_subscribers_only() {
 
 #[test]
 fn nested_prefixes_do_not_multiply_invalidated_keys() {
-    let (_process, host) = (allocator::exclusive(), Host::start(&[]));
+    let _process = allocator::exclusive();
+    let host = Host::start(&[]);
     let prefixes: Vec<String> = (1..=100).map(|length| "a".repeat(length)).collect();
     let mut trackers: Vec<Client> = prefixes.iter().map(|_| host.client()).collect();
     for (client, prefix) in trackers.iter_mut().zip(&prefixes) {
@@ -103,8 +106,10 @@ fn nested_prefixes_do_not_multiply_invalidated_keys() {
 
 #[test]
 fn invalidated_keys_leave_the_table_of_tracked_keys() {
-    let (_process, host) = (allocator::exclusive(), Host::start(&[]));
-    let (mut client, round) = (host.client(), requests("GET label ; SET label 1", 0));
+    let _process = allocator::exclusive();
+    let host = Host::start(&[]);
+    let mut client = host.client();
+    let round = requests("GET label ; SET label 1", 0);
     client.run(&[words("CLIENT TRACKING ON")]);
     let peaks = allocator::measure(host.server(), || (0..200).for_each(|_| client.run(&round)));
     assert!(peaks.allocated < 6 << 20, "{peaks:?}");
@@ -112,7 +117,8 @@ fn invalidated_keys_leave_the_table_of_tracked_keys() {
 
 #[test]
 fn a_change_with_a_very_long_description_is_refused_whole() {
-    let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT, ("changes-keep", "1h")]));
+    let _process = allocator::exclusive();
+    let host = Host::start(&[LIMIT, ("changes-keep", "1h")]);
     host.client().run(&requests("{ XADD x i F V ; } XGROUP CREATE x G 0", 1000));
     assert_refused(&host, &requests("XREADGROUP GROUP G label STREAMS x >", 0));
     let pending = host.client().ask(&[words("XPENDING x G - + 1")]);
@@ -121,7 +127,8 @@ fn a_change_with_a_very_long_description_is_refused_whole() {
 
 #[test]
 fn patterns_with_many_stars_are_small_and_match() {
-    let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT]));
+    let _process = allocator::exclusive();
+    let host = Host::start(&[LIMIT]);
     let key = format!("{}z", "-ab-c".repeat(10));
     host.client().run(&[cmd("SET").arg(&key).arg("1")]);
     assert_eq!(attack(&host, &[cmd("KEYS").arg("*".repeat(2 << 20))]), None);
@@ -135,8 +142,10 @@ fn patterns_with_many_stars_are_small_and_match() {
 
 #[test]
 fn writes_that_fit_as_requests_are_not_refused() {
-    let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT, ("changes-keep", "1h")]));
-    let (mut client, value) = (host.client(), vec![b'x'; 5 << 20]);
+    let _process = allocator::exclusive();
+    let host = Host::start(&[LIMIT, ("changes-keep", "1h")]);
+    let mut client = host.client();
+    let value = vec![b'x'; 5 << 20];
     for write in ["SET s", "RPUSH l", "HSET h F", "XADD x * F"] {
         client.run(&[words(write).arg(&value)]);
     }
@@ -147,8 +156,10 @@ fn writes_that_fit_as_requests_are_not_refused() {
 
 #[test]
 fn a_popped_element_reaches_its_client_although_two_copies_exceed_the_limit() {
-    let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT]));
-    let (mut client, value) = (host.client(), vec![b'x'; 5 << 20]);
+    let _process = allocator::exclusive();
+    let host = Host::start(&[LIMIT]);
+    let mut client = host.client();
+    let value = vec![b'x'; 5 << 20];
     for (write, pop) in [("RPUSH l", "LPOP l"), ("SADD t", "SPOP t"), ("SET s", "GETDEL s")] {
         client.run(&[words(write).arg(&value)]);
         assert!(client.ask(&[words(pop)]) == Some(vec![Value::Bulk(value.clone())]), "{pop}");
@@ -163,7 +174,8 @@ fn replies(client: &mut Client, text: &str) -> Vec<Value> {
 #[test]
 fn a_write_whose_reply_is_cut_is_undone() {
     let output = ("client-output-buffer-limit", "normal 100kb 0 0");
-    let (_process, host) = (allocator::exclusive(), Host::start(&[output]));
+    let _process = allocator::exclusive();
+    let host = Host::start(&[output]);
     let mut client = host.client();
     let long_script = "EVAL for\ti=1,1e7\tdo\tend\treturn(redis.call('LPOP','l')) 0";
     // On the worker, and on another thread.
@@ -203,7 +215,8 @@ fn a_write_whose_reply_is_cut_is_undone() {
 #[test]
 fn a_change_of_an_index_whose_reply_is_cut_is_undone() {
     let output = ("client-output-buffer-limit", "normal 100kb 0 0");
-    let (_process, host) = (allocator::exclusive(), Host::start(&[output]));
+    let _process = allocator::exclusive();
+    let host = Host::start(&[output]);
     let mut client = host.client();
     client.run(&[words("SET s").arg(vec![b'x'; 200 << 10]), words("FT.CREATE i SCHEMA t TEXT")]);
     let got = replies(&mut client, "MULTI;FT.DROPINDEX i;GET s;EXEC;FT._LIST");
@@ -213,7 +226,8 @@ fn a_change_of_an_index_whose_reply_is_cut_is_undone() {
 #[test]
 fn a_waiting_client_gets_its_element_beyond_the_hard_limit() {
     let output = ("client-output-buffer-limit", "normal 100kb 0 0");
-    let (_process, host) = (allocator::exclusive(), Host::start(&[output]));
+    let _process = allocator::exclusive();
+    let host = Host::start(&[output]);
     let [mut waiting, mut writer] = [(); 2].map(|()| host.client());
     waiting.connection.send(&words("BLPOP l 0").packed()).unwrap();
     eventually("the client waits", || {
@@ -230,8 +244,10 @@ fn the_hard_limit_drops_no_reply_of_a_committed_write() {
     let output = ("client-output-buffer-limit", "normal 100kb 0 0");
     // A reply waits for its sync, so those of a pipeline add up.
     let settings = [output, ("durability", "always")];
-    let (_process, host) = (allocator::exclusive(), Host::start(&settings));
-    let (mut client, items) = (host.client(), [40, 90, 1, 200].map(|it| vec![b'x'; it << 10]));
+    let _process = allocator::exclusive();
+    let host = Host::start(&settings);
+    let mut client = host.client();
+    let items = [40, 90, 1, 200].map(|it| vec![b'x'; it << 10]);
     client.run(&[items.iter().fold(words("RPUSH l"), Command::arg)]);
     let popped = items.map(Value::Bulk);
     assert!(replies(&mut client, "LPOP l;LPOP l") == popped[..2]);
@@ -242,7 +258,8 @@ fn the_hard_limit_drops_no_reply_of_a_committed_write() {
 
 #[test]
 fn a_transaction_whose_reply_exceeds_the_memory_of_clients_is_undone() {
-    let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT]));
+    let _process = allocator::exclusive();
+    let host = Host::start(&[LIMIT]);
     let mut client = host.client();
     client.run(&[words("SET s").arg(vec![b'x'; 1 << 20]), words("RPUSH l a")]);
     let text = format!("MULTI;LPOP l;{}EXEC;LLEN l", "GET s;".repeat(10));
@@ -252,7 +269,8 @@ fn a_transaction_whose_reply_exceeds_the_memory_of_clients_is_undone() {
 
 #[test]
 fn the_parts_of_a_restore_are_limited() {
-    let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT]));
+    let _process = allocator::exclusive();
+    let host = Host::start(&[LIMIT]);
     let mut client = host.client();
     client.run(&[words("REPLACEDATA BEGIN")]);
     let part = [words("REPLACEDATA PART").arg(vec![b'x'; 1 << 20])];
@@ -263,9 +281,12 @@ fn the_parts_of_a_restore_are_limited() {
 
 #[test]
 fn requests_of_nodes_count_and_are_not_evicted() {
-    let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT]));
+    let _process = allocator::exclusive();
+    let host = Host::start(&[LIMIT]);
     let (requests, replies) = PeerRequests::new(words("SET k").arg(vec![b'x'; 12 << 20]).packed());
-    let (from, protocol, database) = (NodeId(2), Protocol::Two, Database::FIRST);
+    let from = NodeId(2);
+    let protocol = Protocol::Two;
+    let database = Database::FIRST;
     let mut bystander = host.client();
     bystander.run(&[]);
     let peaks = allocator::measure(host.server(), || {
@@ -281,9 +302,11 @@ fn requests_of_nodes_count_and_are_not_evicted() {
 
 #[test]
 fn an_idle_connection_keeps_nothing_of_a_request_with_many_words() {
-    let (_process, host) = (allocator::exclusive(), Host::start(&[]));
+    let _process = allocator::exclusive();
+    let host = Host::start(&[]);
     let request = [&b"*100000\r\n"[..], &b"$0\r\n\r\n".repeat(100_000), b"*"].concat();
-    let (before, mut clients) = (allocator::allocated(), [(); 6].map(|()| host.client()));
+    let before = allocator::allocated();
+    let mut clients = [(); 6].map(|()| host.client());
     for client in &mut clients {
         client.connection.send(&request).unwrap();
         std::io::Read::read_exact(client.connection.get_mut(), &mut [0]).unwrap();
@@ -294,7 +317,8 @@ fn an_idle_connection_keeps_nothing_of_a_request_with_many_words() {
 
 #[test]
 fn a_transaction_or_script_that_lacks_memory_writes_nothing() {
-    let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT]));
+    let _process = allocator::exclusive();
+    let host = Host::start(&[LIMIT]);
     host.client().run(&[words("SET v").arg(vec![b'x'; 2 << 20])]);
     let script = "redis.call('INCR', 'n') for i = 1, 20 do redis.call('COPY', 'v', 'c' .. i) end";
     let transaction = requests("MULTI ; INCR n ; { COPY v key ; } EXEC", 20);
@@ -307,7 +331,8 @@ fn a_transaction_or_script_that_lacks_memory_writes_nothing() {
 
 #[test]
 fn a_flush_holds_few_long_keys_at_a_time() {
-    let (_process, host) = (allocator::exclusive(), Host::start(&[LIMIT]));
+    let _process = allocator::exclusive();
+    let host = Host::start(&[LIMIT]);
     let shape = Shape { long: &[], width: LONG, many: 600 };
     host.client().run(&shape.requests("{ SET key 1 ; }", &[]));
     assert_refused(&host, &requests("MULTI ; FLUSHALL ; EXEC", 0));

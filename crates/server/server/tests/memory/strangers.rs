@@ -64,7 +64,8 @@ fn check_all<W: Write>(host: &Host, most: isize, open: impl Fn() -> W) {
 
 #[test]
 fn a_stranger_holds_little_memory_on_a_plain_port() {
-    let (_process, port) = (allocator::exclusive(), port());
+    let _process = allocator::exclusive();
+    let port = port();
     let host = Host::start(&[("requirepass", "secret"), ("port", &port)]);
     check_all(&host, PLAIN, || connect(&port));
     check_all(&host, PLAIN, || {
@@ -76,7 +77,8 @@ fn a_stranger_holds_little_memory_on_a_plain_port() {
 
 #[test]
 fn a_stranger_that_reads_gets_all_replies_and_can_log_in() {
-    let (_process, host) = (allocator::exclusive(), Host::start(&[("requirepass", "secret")]));
+    let _process = allocator::exclusive();
+    let host = Host::start(&[("requirepass", "secret")]);
     let pings = vec![words("PING"); 1000];
     let requests = [&pings[..], &[words("AUTH secret")], &pings].concat();
     assert_eq!(host.client().ask(&requests).unwrap().len(), requests.len());
@@ -84,7 +86,8 @@ fn a_stranger_that_reads_gets_all_replies_and_can_log_in() {
 
 #[test]
 fn a_stranger_holds_little_memory_with_tls() {
-    let (_process, port) = (allocator::exclusive(), port());
+    let _process = allocator::exclusive();
+    let port = port();
     let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let mut file = tempfile::NamedTempFile::new().unwrap();
     write!(file, "{}{}", identity.cert.pem(), identity.signing_key.serialize_pem()).unwrap();
@@ -119,7 +122,8 @@ fn a_stranger_holds_little_memory_at_a_follower_and_its_sentinel_port() {
     secret.write_all(b"VGhlIHNlY3JldCBvZiBhIHRlc3Qgb2YgbWVtb3J5IQ==").unwrap();
     let peers = [port(), port()].map(|port| format!("127.0.0.1:{port}"));
     let nodes = peers.each_ref().map(|peer| {
-        let (client, sentinel) = (port(), port());
+        let client = port();
+        let sentinel = port();
         let start = match *peer == peers[0] {
             true => Start::Found { shards: Sharding::DEFAULT, factor: ReplicationFactor::One },
             false => Start::Join { member: peers[0].parse().unwrap() },

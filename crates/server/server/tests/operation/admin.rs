@@ -44,7 +44,8 @@ fn parse_sample(line: &str) -> Sample {
         Some((name, labels)) => (name, labels.strip_suffix('}').unwrap()),
         None => (head, ""),
     };
-    let (mut rest, mut bound) = (Vec::new(), None);
+    let mut rest = Vec::new();
+    let mut bound = None;
     for label in labels.split(',').filter(|label| !label.is_empty()) {
         let (key, quoted) = label.split_once('=').unwrap();
         let text = quoted.strip_prefix('"').unwrap().strip_suffix('"').unwrap();
@@ -55,7 +56,8 @@ fn parse_sample(line: &str) -> Sample {
             rest.push(label);
         }
     }
-    let (name, labels) = (name.to_owned(), rest.join(","));
+    let name = name.to_owned();
+    let labels = rest.join(",");
     Sample { name, labels, bound, value: value.parse().unwrap() }
 }
 
@@ -73,9 +75,11 @@ fn suffixes(kind: &str) -> &'static [&'static str] {
 /// Reads a page as strictly as the format is written; returns the samples by name and labels.
 fn parse(text: &str) -> BTreeMap<(String, String), f64> {
     let lines: Vec<&str> = text.strip_suffix("# EOF\n").unwrap().lines().collect();
-    let (mut families, mut samples) = (BTreeSet::new(), BTreeMap::new());
+    let mut families = BTreeSet::new();
+    let mut samples = BTreeMap::new();
     let mut buckets: BTreeMap<(String, String), Vec<(f64, f64)>> = BTreeMap::new();
-    let (mut family, mut kind) = (String::new(), String::new());
+    let mut family = String::new();
+    let mut kind = String::new();
     for line in lines {
         if let Some(help) = line.strip_prefix("# HELP ") {
             family = help.split(' ').next().unwrap().to_owned();

@@ -36,7 +36,8 @@ fn many_clients_are_served() {
 #[test]
 fn there_are_no_more_clients_than_there_may_be() {
     let service = Service::start(&[("maxclients", "2")]);
-    let (mut first, mut second) = (service.connect(), service.connect());
+    let mut first = service.connect();
+    let mut second = service.connect();
     ask(&mut first, PING, PONG);
     ask(&mut second, PING, PONG);
     let mut reported = String::new();
@@ -69,7 +70,8 @@ fn a_command_that_waits_for_the_end_of_a_pause_is_not_done_once_its_client_has_l
 #[test]
 fn what_came_before_a_command_that_waits_in_vain_is_answered() {
     let service = Service::start(&[("io-threads", "1")]);
-    let (mut other, mut client) = (service.connect(), service.connect());
+    let mut other = service.connect();
+    let mut client = service.connect();
     ask(&mut client, PING, PONG);
     ask(&mut other, "SETRANGE large 4000000 x\r\n", ":4000001\r\n");
     ask(&mut other, "CLIENT PAUSE 100000 WRITE\r\n", "+OK\r\n");
@@ -92,7 +94,8 @@ fn who_pauses_writes_is_answered_once_a_long_one_has_ended() {
     let host = Embedded::start_by(TestServer::new(), |config, sources| {
         start_on(disk.clone(), config, sources)
     });
-    let (mut other, mut writer) = (host.stream(), host.stream());
+    let mut other = host.stream();
+    let mut writer = host.stream();
     ask(&mut writer, "SETRANGE source 33554431 x\r\n", ":33554432\r\n");
     eventually("no job writes", || host.server().jobs.writers().have_ended());
     let long = format!("BITOP OR target{}\r\n", " source".repeat(8));

@@ -33,7 +33,8 @@ impl<'s> Browser<'s> {
     }
 
     fn send(&self, method: &str, path: &str, body: &str) -> (u16, Value) {
-        let (headers, length) = (&self.headers, body.len());
+        let headers = &self.headers;
+        let length = body.len();
         let text =
             format!("{method} {path} HTTP/1.1\r\n{headers}Content-Length: {length}\r\n\r\n{body}");
         let (status, text) = request(self.service.admin(), &text);
@@ -369,7 +370,8 @@ fn only_a_failed_write_says_that_a_change_may_have_been_made() {
         ("/api/commands", json!({ "database": 0, "commands": [["DEL", "k"]] }), true),
         ("/api/prompt", json!({ "database": 0, "line": "DEL k" }), true),
     ];
-    let (admin, headers) = (service.admin(), &browser.headers);
+    let admin = service.admin();
+    let headers = &browser.headers;
     std::thread::scope(|scope| {
         for (path, body, writes) in requests {
             scope.spawn(move || {

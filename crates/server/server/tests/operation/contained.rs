@@ -103,12 +103,14 @@ fn a_panic_in_pure_work_is_an_error_that_undoes_its_transaction() {
 #[test]
 fn a_command_that_panics_leaves_the_other_writes_of_its_batch() {
     let mut it = Planted::start();
-    let (long, many) = ("x".repeat(9000), "1 ".repeat(6000) + "1");
+    let long = "x".repeat(9000);
+    let many = "1 ".repeat(6000) + "1";
     for line in [format!("HSET h long {long} n 0 m 0"), format!("XADD s 1-1 long {long}")] {
         run(&mut it.client, &line);
     }
     it.plant("hincrby\nhdel\nxdel\nlmove\nlpush\ndel");
-    let (divided, moved) = (format!("LPUSH new {long} {long}"), format!("LPUSH new {many}"));
+    let divided = format!("LPUSH new {long} {long}");
+    let moved = format!("LPUSH new {many}");
     let lines = [
         ("HSET h n 5 m 5", "HINCRBY h n 1"),
         ("HSET h m 6", "HINCRBY h m 1000"),
@@ -177,7 +179,8 @@ fn a_panic_in_the_snapshot_of_a_source_leaves_the_old_data() {
 
 #[test]
 fn a_panic_undoes_the_transaction_of_a_source() {
-    let (source, mut it) = (TestServer::new().with_port().start(), Planted::start());
+    let source = TestServer::new().with_port().start();
+    let mut it = Planted::start();
     run(&mut it.client, &format!("REPLICAOF 127.0.0.1 {}", source.port()));
     eventually("the link is up", || it.client.info("master_link_status") == "up");
     // No new snapshot may bring the keys.
@@ -290,8 +293,10 @@ type Numbers = (Vec<Vec<u8>>, Vec<Vec<u8>>);
 
 /// Zero, the smallest, usual and largest magnitudes of a float with both signs; infinity and NaNs.
 fn floats(bytes: usize, mantissa_bits: u32) -> Numbers {
-    let (sign, unit) = (1_u64 << (8 * bytes - 1), 1_u64 << mantissa_bits);
-    let (infinity, one) = (sign - unit, sign / 2 - unit);
+    let sign = 1_u64 << (8 * bytes - 1);
+    let unit = 1_u64 << mantissa_bits;
+    let infinity = sign - unit;
+    let one = sign / 2 - unit;
     let signed = |all: &[u64]| {
         let both = all.iter().flat_map(|bits| [*bits, bits | sign]);
         both.map(|bits| bits.to_le_bytes()[..bytes].to_vec()).collect()
@@ -319,7 +324,8 @@ fn extreme_numbers() -> [(&'static str, Numbers); 6] {
 fn extreme_vectors_of_each_type_and_metric_are_found_or_refused() {
     const KEYS: usize = 100;
     let server = TestServer::new().set("durability", "os").start();
-    let (client, mut rng) = (&mut server.client(), fastrand::Rng::with_seed(1));
+    let client = &mut server.client();
+    let mut rng = fastrand::Rng::with_seed(1);
     for (kind, (finite, others)) in extreme_numbers() {
         let fields = ["L2", "IP", "COSINE"].map(|metric| {
             format!("v AS {metric} VECTOR HNSW 8 M 8 TYPE {kind} DIM 2 DISTANCE_METRIC {metric}")

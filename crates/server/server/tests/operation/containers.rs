@@ -26,7 +26,8 @@ impl Container {
     }
 
     fn with_megabytes(megabytes: u64) -> Container {
-        let (root, directory) = (Path::new("/sys/fs/cgroup"), tempfile::tempdir().unwrap());
+        let root = Path::new("/sys/fs/cgroup");
+        let directory = tempfile::tempdir().unwrap();
         let (parent, limit, swap) = if root.join("cgroup.controllers").exists() {
             std::fs::write(root.join("cgroup.subtree_control"), "+memory").unwrap();
             (root.to_owned(), "memory.max", "memory.swap.max")
@@ -141,7 +142,8 @@ fn a_cache_of_100_megabytes_refuses_no_write_on_a_volume_of_128() {
     let server = server.set("maxmemory", "100mb").set("maxmemory-policy", "allkeys-lru").start();
     std::thread::scope(|scope| {
         for writer in 0..4 {
-            let (mut client, value) = (server.client(), vec![writer; 50_000]);
+            let mut client = server.client();
+            let value = vec![writer; 50_000];
             scope.spawn(move || {
                 for number in 0..2500 {
                     client.call(&[b"SET", format!("{writer}:{number}").as_bytes(), &value]);

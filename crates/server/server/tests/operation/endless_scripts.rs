@@ -52,7 +52,8 @@ impl Client {
 
 fn start() -> (Service, Client, Client) {
     let service = Service::start(&[("io-threads", "1"), ("busy-reply-threshold", "60000")]);
-    let (user, operator) = (Client::of(&service), Client::of(&service));
+    let user = Client::of(&service);
+    let operator = Client::of(&service);
     (service, user, operator)
 }
 

@@ -26,7 +26,9 @@ pub fn used(service: &Service) -> u64 {
 
 /// Stores new keys that expire. None is refused. Returns the largest size of the data meanwhile.
 fn fill(service: &Service, name: &str, keys: usize) -> u64 {
-    let (mut client, value, mut peak) = (service.connect(), "x".repeat(LENGTH), 0);
+    let mut client = service.connect();
+    let value = "x".repeat(LENGTH);
+    let mut peak = 0;
     for first in (0..keys).step_by(PIPELINE) {
         let set = |number| {
             let key = format!("{name}:{number:08}");
@@ -83,7 +85,8 @@ fn a_large_excess_makes_writes_wait_until_it_is_evicted() {
 
 #[test]
 fn each_policy_keeps_the_data_and_the_disk_use_within_limits() {
-    let (segment, limit) = (SEGMENT.to_string(), LIMIT.to_string());
+    let segment = SEGMENT.to_string();
+    let limit = LIMIT.to_string();
     let settings = [("segment-size", &*segment), ("maxmemory", &*limit)];
     let service = Service::start(&[settings[0], settings[1], ("maxmemory-policy", "allkeys-lru")]);
     check_limits(&service, "allkeys-lru");
@@ -126,7 +129,8 @@ fn no_more_is_evicted_than_necessary() {
                 ":1\r\n",
             );
         }
-        let (server, size) = (service.server(), used(&service));
+        let server = service.server();
+        let size = used(&service);
         assert!(size > 2_000_000);
         let limit = size - 50_000;
         service.set("maxmemory", &limit.to_string()).unwrap();
@@ -145,7 +149,8 @@ fn copies_of_compaction_do_not_count_towards_the_limit() {
     fill(&service, "key", KEYS / 2);
     let keys: String = (0..100).map(|number| format!(" key:{number:08}")).collect();
     ask(&mut service.connect(), &format!("DEL{keys}\r\n"), ":100\r\n");
-    let (size, mut peak) = (used(&service), 0);
+    let size = used(&service);
+    let mut peak = 0;
     std::thread::scope(|scope| {
         let compaction = scope.spawn(|| store.compact().unwrap());
         while !compaction.is_finished() {

@@ -22,7 +22,8 @@ const OWN_NAMES: [&str; 8] = [
 
 /// The first line of the reply.
 fn call(service: &Service, words: &[&str]) -> String {
-    let (mut stream, mut line) = (service.connect(), String::new());
+    let mut stream = service.connect();
+    let mut line = String::new();
     let command = words[1..].iter().fold(cmd(words[0]), |command, word| command.arg(word));
     stream.write_all(&command.packed()).unwrap();
     BufReader::new(stream).read_line(&mut line).unwrap();

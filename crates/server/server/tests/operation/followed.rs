@@ -222,7 +222,8 @@ fn what_expires_or_is_evicted_is_deleted() {
     ] {
         let _: redis::Value = run(&mut user, command);
         // `RESTORE` is no text.
-        let (mut seen, wanted) = (Vec::new(), removal.split(' ').collect::<Vec<_>>());
+        let mut seen = Vec::new();
+        let wanted = removal.split(' ').collect::<Vec<_>>();
         while !seen.iter().rev().step_by(2).take(wanted.len()).eq(wanted.iter().rev()) {
             let mut line = Vec::new();
             assert!(replica.input.read_until(b'\n', &mut line).unwrap() > 0);
@@ -242,7 +243,8 @@ fn a_replica_continues_while_the_backlog_has_its_offset() {
     let mut replica = Replica::begin(&service);
     let () = run(&mut user, "SET a 1");
     replica.expect("SELECT 0, SET a 1");
-    let (id, next) = (replica.id.clone(), replica.offset + 1);
+    let id = replica.id.clone();
+    let next = replica.offset + 1;
     drop(replica);
     eventually("the replica has left", || info(&mut user, "connected_slaves") == "0");
     let () = run(&mut user, "SET b 2");
@@ -340,7 +342,8 @@ fn first_answer(port: u16) -> String {
 fn the_first_client_finds_the_server_in_its_role() {
     for is_replica in [false, true].repeat(5) {
         let port = free_port("127.0.0.1");
-        let (number, early) = (port.to_string(), std::thread::spawn(move || first_answer(port)));
+        let number = port.to_string();
+        let early = std::thread::spawn(move || first_answer(port));
         let mut settings = vec![("port", number.as_str())];
         settings.extend(is_replica.then_some(("replicaof", "127.0.0.1 1")));
         let _service = Service::start(&settings);
@@ -372,8 +375,10 @@ fn a_replica_that_sends_sync_needs_no_acknowledgements() {
 
 #[test]
 fn the_copy_of_a_nearly_empty_filter_is_described_by_its_chunks() {
-    let (service, follower) = (Service::start(&[("changes-keep", "1h")]), Service::start(&[]));
-    let (mut user, mut reader) = (client(&service), client(&follower));
+    let service = Service::start(&[("changes-keep", "1h")]);
+    let follower = Service::start(&[]);
+    let mut user = client(&service);
+    let mut reader = client(&follower);
     let () = run(&mut reader, &format!("REPLICAOF 127.0.0.1 {}", service.port));
     eventually("the replica follows", || info(&mut reader, "master_link_status") == "up");
     let items: Vec<String> = (0..110).map(|number| number.to_string()).collect();

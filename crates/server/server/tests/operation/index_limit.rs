@@ -138,7 +138,8 @@ fn a_change_stream_does_not_empty_a_cache() {
 fn a_replica_drops_its_old_data_if_the_index_cannot_hold_both() {
     let source = Embedded::start(TestServer::new().with_port().set("durability", "os"));
     // Long values, so that the snapshot has several batches.
-    let (mut writer, value) = (source.client(), [7; 4000]);
+    let mut writer = source.client();
+    let value = [7; 4000];
     for key in 0..1000 {
         writer.call(&[b"SET", key.to_string().as_bytes(), &value]);
     }

@@ -322,7 +322,8 @@ fn the_peak_under_maxmemory_is_the_largest_size_of_the_data() {
     set(&mut client, "small", MIB);
     set(&mut client, "large", 3 * MIB);
     let mut usage = |key: &[u8]| client.call(&[b"MEMORY", b"USAGE", key]).value().unwrap();
-    let (small, large) = (usage(b"small"), usage(b"large"));
+    let small = usage(b"small");
+    let large = usage(b"large");
     run(&mut client, "DEL large");
     let fields = Fields::read(&mut client);
     assert_eq!(fields.0["used_memory"], small.to_string());

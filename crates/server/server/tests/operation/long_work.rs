@@ -23,7 +23,8 @@ fn text(client: &mut Connection, line: &str) -> String {
 /// A server with the key `doc` and the users `ann` and `bob`, and the connection of its operator.
 fn start() -> (TestServer, Connection) {
     let server = TestServer::new().set("io-threads", 1).start();
-    let (mut operator, mut rng) = (server.client(), fastrand::Rng::with_seed(1));
+    let mut operator = server.client();
+    let mut rng = fastrand::Rng::with_seed(1);
     let letters: String = (0..180_000).map(|_| rng.char('a'..='b')).collect();
     run(&mut operator, &format!("JSON.SET doc $ [\"{letters}\"]"));
     for user in ["ann", "bob"] {
@@ -40,7 +41,8 @@ fn log_in(server: &TestServer, user: &str) -> Connection {
 
 /// Sends requests as `bob`, and reads all replies but the last.
 fn begin(server: &TestServer, requests: &[&[&str]]) -> Connection {
-    let (mut client, (last, earlier)) = (log_in(server, "bob"), requests.split_last().unwrap());
+    let mut client = log_in(server, "bob");
+    let (last, earlier) = requests.split_last().unwrap();
     earlier.iter().for_each(|words| assert!(!client.ask(words).unwrap().has_error()));
     client.send(last).unwrap();
     client
@@ -240,7 +242,8 @@ fn subscribe_slowly(server: &TestServer, count: usize) -> Connection {
 #[test]
 fn long_comparisons_with_channels_leave_the_worker() {
     let (server, mut operator) = start();
-    let (_subscriber, channel) = (subscribe_slowly(&server, 2000), "a".repeat(1 << 20));
+    let _subscriber = subscribe_slowly(&server, 2000);
+    let channel = "a".repeat(1 << 20);
     let publish = ["PUBLISH", &channel, "x"];
     let cases: [(&str, &[&[&str]]); 2] =
         [("publish", &[&publish]), ("exec", &[&["MULTI"], &publish, &["EXEC"]])];
@@ -257,7 +260,8 @@ fn long_comparisons_with_channels_leave_the_worker() {
 #[test]
 fn messages_with_long_comparisons_arrive_in_order() {
     let (server, mut client) = start();
-    let (mut subscriber, long) = (subscribe_slowly(&server, 5), "a".repeat(60_000) + "b3");
+    let mut subscriber = subscribe_slowly(&server, 5);
+    let long = "a".repeat(60_000) + "b3";
     run(&mut subscriber, "SUBSCRIBE short");
     run(&mut client, "CONFIG SET notify-keyspace-events K$");
     let requests = [
@@ -306,12 +310,10 @@ fn messages_of_other_threads_arrive_once_and_in_order() {
 #[test]
 fn each_command_refuses_a_pattern_that_takes_quadratic_time() {
     let (_server, mut client) = start();
-    let (any, commands) = (
-        "?".repeat(30_000),
-        "KEYS,SCAN 0 MATCH,HSCAN k 0 MATCH,SSCAN k 0 MATCH,ZSCAN k 0 MATCH,PUBSUB CHANNELS,\
+    let any = "?".repeat(30_000);
+    let commands = "KEYS,SCAN 0 MATCH,HSCAN k 0 MATCH,SSCAN k 0 MATCH,ZSCAN k 0 MATCH,PUBSUB CHANNELS,\
          PUBSUB SHARDCHANNELS,CONFIG GET,COMMAND LIST FILTERBY PATTERN,FUNCTION LIST LIBRARYNAME,\
-         PSUBSCRIBE",
-    );
+         PSUBSCRIBE";
     for command in commands.split(',') {
         let line = format!("{command} *a{any}b*");
         let reply = client.ask(&line.split(' ').collect::<Vec<_>>()).unwrap();
@@ -344,7 +346,8 @@ fn worker_of(server: &TestServer) -> std::path::PathBuf {
 fn a_worker_makes_no_copy_of_a_long_request() {
     const LENGTH: usize = 40 << 20;
     let (server, mut client) = start();
-    let (worker, value) = (worker_of(&server), vec![b'x'; LENGTH]);
+    let worker = worker_of(&server);
+    let value = vec![b'x'; LENGTH];
     // The allocator makes a new mapping for each block of this length, so each copy costs its page faults.
     let faults = || {
         let stat = std::fs::read_to_string(worker.join("stat")).unwrap();
@@ -367,7 +370,8 @@ fn a_worker_reads_no_long_record() {
     client.call(&[b"SET", b"long", &value]);
     client.call(&[b"RPUSH", b"list", &value]);
     client.call(&[b"HSET", b"hash", b"field", &value]);
-    let (worker, process) = (worker_of(&server), format!("/proc/{}", server.process_id()));
+    let worker = worker_of(&server);
+    let process = format!("/proc/{}", server.process_id());
     let ticks = || (cpu_ticks(&worker), cpu_ticks(process.as_ref()));
     // The replies are short, but each request reads a whole record.
     for lines in [
@@ -381,7 +385,8 @@ fn a_worker_reads_no_long_record() {
         while ticks().1 < before.1 + 20 {
             lines.split(',').for_each(|line| assert!(!run(&mut client, line).has_error()));
         }
-        let (of_worker, of_all) = (ticks().0 - before.0, ticks().1 - before.1);
+        let of_worker = ticks().0 - before.0;
+        let of_all = ticks().1 - before.1;
         assert!(of_worker < of_all / 3, "{lines}: {of_worker} of {of_all} ticks");
     }
 }
@@ -400,7 +405,8 @@ fn a_worker_loads_no_slow_library_after_a_start() {
     client.send(&["SHUTDOWN"]).unwrap();
     assert_eq!(server.await_end(), Some(0));
     let server = server.start();
-    let (mut client, process) = (server.client(), format!("/proc/{}", server.process_id()));
+    let mut client = server.client();
+    let process = format!("/proc/{}", server.process_id());
     run(&mut client, "FUNCTION STATS");
     let worker = worker_of(&server);
     let ticks = || (cpu_ticks(&worker), cpu_ticks(process.as_ref()));
@@ -408,6 +414,7 @@ fn a_worker_loads_no_slow_library_after_a_start() {
     for number in (0..20).chain([19, 19]) {
         assert_eq!(run(&mut client, &format!("FCALL f{number} 0")), Reply::Integer(2_000_000));
     }
-    let (of_worker, of_all) = (ticks().0 - before.0, ticks().1 - before.1);
+    let of_worker = ticks().0 - before.0;
+    let of_all = ticks().1 - before.1;
     assert!(of_worker < of_all / 2, "{of_worker} of {of_all} ticks");
 }

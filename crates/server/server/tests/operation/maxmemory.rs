@@ -92,7 +92,8 @@ fn the_count_is_the_sum_of_all_keys_after_each_change_and_after_a_new_count() {
 #[test]
 fn a_count_beside_writers_and_compaction_is_exact() {
     let service = Service::start(&[("segment-size", "4mb"), ("durability", "os")]);
-    let (mut client, mut writer) = (client(&service), self::client(&service));
+    let mut client = client(&service);
+    let mut writer = self::client(&service);
     each(&mut client, 0..1500, &format!("SET k# {}", text(3000)));
     each(&mut client, 0..6000, "HSET h # #");
     std::thread::scope(|scope| {
@@ -175,7 +176,8 @@ fn each_policy_keeps_what_its_name_promises() {
 fn after_a_restart_a_collection_is_as_young_as_its_last_write() {
     let directory = tempfile::tempdir().unwrap();
     let service = Service::start_in(directory.path()).unwrap();
-    let (mut before, value) = (client(&service), text(500));
+    let mut before = client(&service);
+    let value = text(500);
     each(&mut before, 0..100, &format!("HSET large # {value}"));
     each(&mut before, 0..400, &format!("SET k# {value}"));
     run::<u32>(&mut before, "HSET large new 1");
@@ -192,7 +194,8 @@ fn after_a_restart_a_collection_is_as_young_as_its_last_write() {
 #[test]
 fn a_replica_ignores_its_limit_until_it_is_promoted() {
     let source = Service::start(&[]);
-    let (mut writer, value) = (client(&source), text(100));
+    let mut writer = client(&source);
+    let value = text(100);
     each(&mut writer, 0..20, &format!("RPUSH list# {}", [&*value; 100].join(" ")));
     let (replica, mut reader) = start("100kb", "allkeys-lru");
     run::<()>(&mut reader, &format!("REPLICAOF 127.0.0.1 {}", source.port));

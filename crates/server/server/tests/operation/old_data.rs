@@ -83,8 +83,8 @@ fn an_rdb_file_is_loaded_once_and_stays_as_it_is() {
     drop(service);
     let service = Service::start_in(directory.path()).unwrap();
     assert!(!client(&service).exists::<_, bool>("string").unwrap(), "loaded a second time");
-    let (now, before) =
-        (fs::read(directory.path().join("dump.rdb")), fs::read(fixture("dump.rdb")));
+    let now = fs::read(directory.path().join("dump.rdb"));
+    let before = fs::read(fixture("dump.rdb"));
     assert_eq!(now.unwrap(), before.unwrap());
 }
 
@@ -92,7 +92,8 @@ fn an_rdb_file_is_loaded_once_and_stays_as_it_is() {
 #[test]
 fn diverged_histories_stop_the_start() {
     let directory = directory(DUMP);
-    let (path, file) = (directory.path(), directory.path().join("dump.rdb"));
+    let path = directory.path();
+    let file = directory.path().join("dump.rdb");
     let start = || Service::start_with_redis_options(path, &[&["save", ""]]);
     let service = start();
     let () = client(&service).set("here", 1).unwrap();
@@ -167,7 +168,8 @@ fn the_rdb_file_is_loaded_if_the_append_only_file_is_off() {
 #[test]
 fn no_key_expires_while_an_append_only_file_is_replayed() {
     let directory = tempfile::tempdir().unwrap();
-    let (past, far) = ("1700000000000", "4102444800000");
+    let past = "1700000000000";
+    let far = "4102444800000";
     let mut log = redis::pipe();
     log.cmd("SET").arg(&["s", "ann", "PXAT", past]).cmd("PEXPIREAT").arg(&["s", far]);
     log.incr("n", 1).cmd("PEXPIREAT").arg(&["n", past]).incr("n", 1);
@@ -184,7 +186,8 @@ fn no_key_expires_while_an_append_only_file_is_replayed() {
 
 #[test]
 fn a_rewritten_file_keeps_the_pending_ids_of_deleted_entries() {
-    let (directory, mut log) = (tempfile::tempdir().unwrap(), Vec::new());
+    let directory = tempfile::tempdir().unwrap();
+    let mut log = Vec::new();
     for line in [
         "XADD s 1-2 a b",
         "XGROUP CREATE s g 1-2",

@@ -168,7 +168,8 @@ fn a_store_is_never_removed_for_a_truncated_file_or_for_its_own_last_save() {
 fn a_file_that_is_put_back_beside_unsaved_writes_is_loaded_and_the_store_is_kept() {
     for (choice, keys) in ["a", "a b", "backup"].into_iter().enumerate() {
         let directory = directory(&[]);
-        let (path, file) = (directory.path(), directory.path().join("dump.rdb"));
+        let path = directory.path();
+        let file = directory.path().join("dump.rdb");
         serve(path, &[], &["SET a 1"]);
         let earlier = fs::read(&file).unwrap();
         serve(path, &[], &["SET b 1", "SAVE", "SET c 1", NOSAVE]);
@@ -183,7 +184,8 @@ fn a_file_that_is_put_back_beside_unsaved_writes_is_loaded_and_the_store_is_kept
 #[test]
 fn the_last_file_replaces_later_writes_only_if_it_was_put_back_for_a_redis() {
     let directory = directory(&[]);
-    let (path, file) = (directory.path(), directory.path().join("dump.rdb"));
+    let path = directory.path();
+    let file = directory.path().join("dump.rdb");
     let server = TestServer::new().with_port().set("dir", path.display()).start();
     let url = format!("redis://127.0.0.1:{}/", server.port());
     let mut client = redis::Client::open(url).unwrap().get_connection().unwrap();
@@ -217,7 +219,8 @@ fn a_directory_that_is_restored_in_place_has_all_writes() {
 #[test]
 fn a_first_save_that_ends_before_its_rename_is_no_removal() {
     let directory = directory(&[]);
-    let (path, file) = (directory.path(), directory.path().join("dump.rdb"));
+    let path = directory.path();
+    let file = directory.path().join("dump.rdb");
     let service = Service::start_with_redis_options(path, NO_SAVE);
     fs::create_dir(&file).unwrap();
     redis::pipe().set("a", 1).cmd("SAVE").exec(&mut client(&service)).unwrap_err();
@@ -239,7 +242,8 @@ fn a_copy_of_the_directory_or_of_the_store_has_all_writes() {
 
 #[test]
 fn a_server_without_options_of_redis_leaves_an_rdb_file() {
-    let (original, other) = (directory(&[]), directory(&[]));
+    let original = directory(&[]);
+    let other = directory(&[]);
     serve(original.path(), &[], &["SET a 1"]);
     fs::copy(original.path().join("dump.rdb"), other.path().join("dump.rdb")).unwrap();
     assert_eq!(serve(other.path(), &[], &[]), "a");
@@ -248,7 +252,8 @@ fn a_server_without_options_of_redis_leaves_an_rdb_file() {
 #[test]
 fn removed_files_empty_only_a_server_that_had_saved_everything() {
     let directory = directory(&[]);
-    let (path, file) = (directory.path(), directory.path().join("dump.rdb"));
+    let path = directory.path();
+    let file = directory.path().join("dump.rdb");
     serve(path, &[], &["SET a 1"]);
     fs::remove_file(&file).unwrap();
     assert_eq!(serve(path, &[], &["SET b 1", "SAVE", "SET c 1", NOSAVE]), "");
@@ -268,7 +273,8 @@ fn removed_files_empty_only_a_server_that_had_saved_everything() {
 fn a_file_that_a_client_has_received_is_a_backup_only_if_it_comes_later() {
     for is_put_back in [false, true] {
         let directory = directory(&[]);
-        let (path, file) = (directory.path(), directory.path().join("dump.rdb"));
+        let path = directory.path();
+        let file = directory.path().join("dump.rdb");
         let service = Service::start_with_redis_options(path, NO_SAVE);
         let () = client(&service).set("a", 1).unwrap();
         let mut receiver = BufReader::new(service.connect());
@@ -303,10 +309,12 @@ fn fetch_between_writes(path: &Path, is_old: bool) -> (TestServer, Vec<u8>) {
         .set("enable-protected-configs", "yes")
         .start();
     let connect = || BufReader::new(TcpStream::connect(("127.0.0.1", server.port())).unwrap());
-    let (mut client, mut receiver) = (connect(), connect());
+    let mut client = connect();
+    let mut receiver = connect();
     assert_eq!(ask(&mut client, "SET a 1"), "+OK");
     assert_eq!(ask(&mut receiver, "REPLCONF capa eof rdb-only 1"), "+OK");
-    let (backup, fetched) = (path.join("backup"), receive_snapshot(&mut receiver, "SYNC"));
+    let backup = path.join("backup");
+    let fetched = receive_snapshot(&mut receiver, "SYNC");
     fs::write(&backup, &fetched).unwrap();
     if is_old {
         fs::File::open(&backup).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
@@ -388,7 +396,8 @@ fn append_only_files_that_were_not_loaded_stay_as_they_are() {
         serve(directory.path(), &[], &["SET later 1"]);
     }
     for name in APPEND_ONLY {
-        let (now, before) = (fs::read(directory.path().join(name)), fs::read(fixture(name)));
+        let now = fs::read(directory.path().join(name));
+        let before = fs::read(fixture(name));
         assert_eq!(now.unwrap(), before.unwrap(), "{name}");
     }
 }
@@ -397,9 +406,10 @@ fn append_only_files_that_were_not_loaded_stay_as_they_are() {
 fn a_replica_serves_its_file_until_it_reaches_its_primary() {
     let primary = Service::start(&[]);
     let () = client(&primary).set("primary", 1).unwrap();
-    let (directory, port) = (directory(&[]), primary.port.to_string());
-    let (path, unreachable): (_, &[&[&str]]) =
-        (directory.path(), &[&["replicaof", "127.0.0.1", "1"]]);
+    let directory = directory(&[]);
+    let port = primary.port.to_string();
+    let path = directory.path();
+    let unreachable: &[&[&str]] = &[&["replicaof", "127.0.0.1", "1"]];
     fs::write(path.join("dump.rdb"), backup()).unwrap();
     assert_eq!(serve(path, unreachable, &["REPLICAOF NO ONE", "SET own 1"]), "backup");
     fs::write(path.join("dump.rdb"), backup()).unwrap();
@@ -453,7 +463,8 @@ fn a_restored_store_is_not_replaced_by_the_file_of_its_predecessor() {
 #[test]
 fn a_restored_store_continues_only_beside_an_earlier_file_of_its_own() {
     let directory = directory(&[]);
-    let (path, file) = (directory.path(), directory.path().join("dump.rdb"));
+    let path = directory.path();
+    let file = directory.path().join("dump.rdb");
     serve(path, &[], &["SET a 1"]);
     let earlier = fs::read(&file).unwrap();
     serve(path, &[], &["SET b 1", "BGSAVE TO backups/noon", "SET c 1"]);
@@ -523,7 +534,8 @@ fn a_second_server_does_not_move_the_store_of_a_running_one() {
 
 #[test]
 fn each_step_of_a_change_of_servers_can_be_interrupted() {
-    let (a, b): (&[&[&str]], &[&[&str]]) = (&[&["dbfilename", "a.rdb"]], &[]);
+    let a: &[&[&str]] = &[&["dbfilename", "a.rdb"]];
+    let b: &[&[&str]] = &[];
     let steps = [
         ("segments", "segments-waiting-2"),
         ("handed-over-to-redis", "segments-waiting-2/handed-over-to-redis"),
@@ -558,7 +570,8 @@ fn a_new_name_for_the_rdb_file_keeps_the_data_or_is_refused() {
 
 #[test]
 fn append_only_files_that_are_renamed_after_a_crash_keep_their_store() {
-    let (directory, crashed) = (directory(&[]), directory(&[]));
+    let crashed = directory(&[]);
+    let directory = directory(&[]);
     serve(directory.path(), APPENDS, &["SET a 1"]);
     let service = Service::start_with_redis_options(directory.path(), APPENDS);
     redis::pipe().set("b", 1).exec(&mut client(&service)).unwrap();
@@ -585,7 +598,8 @@ fn a_store_from_before_the_list_of_known_files_continues_or_goes_back() {
 
 #[test]
 fn the_empty_key_is_saved_and_loaded() {
-    let (source, target) = (directory(&[]), directory(&[]));
+    let source = directory(&[]);
+    let target = directory(&[]);
     serve(source.path(), &[], &["MSET  1 other 2", "SAVE"]);
     fs::copy(source.path().join("dump.rdb"), target.path().join("dump.rdb")).unwrap();
     assert_eq!(serve(target.path(), &[], &[]), " other");

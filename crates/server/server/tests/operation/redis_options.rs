@@ -22,8 +22,9 @@ fn a_replica_without_its_primary_serves_no_stale_data() {
     primary.client().call(&[b"SET", b"a", b"1"]);
     let replica = TestServer::new().with_port().set("replica-serve-stale-data", "no");
     let replica = replica.set("replicaof", format!("127.0.0.1 {}", primary.port())).start();
-    let (mut client, mut queued, one) =
-        (replica.client(), replica.client(), Reply::Bulk(b"1".to_vec()));
+    let mut client = replica.client();
+    let mut queued = replica.client();
+    let one = Reply::Bulk(b"1".to_vec());
     eventually("the link is up", || client.ask(&["GET", "a"]).unwrap() == one);
     queued.call(&[b"MULTI"]);
     queued.call(&[b"GET", b"a"]);

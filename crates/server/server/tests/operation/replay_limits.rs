@@ -29,7 +29,8 @@ const MANY: usize = 500;
 
 /// Writes that exceed each limit. The names of their keys begin with `prefix`.
 fn writes(prefix: &str) -> Pipeline {
-    let (key, mut writes) = (|name| format!("{prefix}{name}"), redis::pipe());
+    let key = |name| format!("{prefix}{name}");
+    let mut writes = redis::pipe();
     writes.set(key("long"), vec![b'x'; LONG]).rpush(key("list"), Vec::from_iter(0..MANY));
     writes.cmd("MULTI");
     (0..MANY).for_each(|_| _ = writes.incr(key("count"), 1));
@@ -39,7 +40,8 @@ fn writes(prefix: &str) -> Pipeline {
 }
 
 fn has_writes(client: &mut Connection, prefix: &str) -> RedisResult<bool> {
-    let (key, mut reads) = (|name| format!("{prefix}{name}"), redis::pipe());
+    let key = |name| format!("{prefix}{name}");
+    let mut reads = redis::pipe();
     reads.strlen(key("long")).llen(key("list")).get(key("count")).get(key("script"));
     Ok(reads.query::<Vec<Option<usize>>>(client)? == [LONG, MANY, MANY, 1].map(Some))
 }
@@ -118,7 +120,8 @@ fn a_source_is_followed_under_each_limit() {
         let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let source = start(directories[0].path(), &[]);
         let replica = start(directories[1].path(), limit);
-        let (mut writer, mut reader) = (client(&source), client(&replica));
+        let mut writer = client(&source);
+        let mut reader = client(&replica);
         writes("snapshot-").exec(&mut writer).unwrap();
         for line in [command.to_owned(), format!("REPLICAOF 127.0.0.1 {}", source.port)] {
             reconnecting(&replica, &mut reader, |it| run(it, &line)).unwrap();

@@ -92,7 +92,8 @@ pub fn run(client: &mut Connection, line: &str) -> Result<String, String> {
 #[test]
 fn absurd_numbers_of_a_source_only_end_its_connection() {
     for (offset, stream) in [(0, "*1\r\n$18446744073709551614\r\n"), (u64::MAX, SET_A)] {
-        let (service, (listener, port)) = (Service::start(&[]), source());
+        let service = Service::start(&[]);
+        let (listener, port) = source();
         let mut user = client(&service);
         run(&mut user, &format!("REPLICAOF 127.0.0.1 {port}")).unwrap();
         let (mut replica, _) = Replica::accept(&listener);
@@ -172,8 +173,10 @@ fn packed<'w>(words: &mut impl Iterator<Item = &'w str>) -> String {
 fn search_indexes_of_a_redis_are_taken_over() {
     const INFO: &str = "index_name books index_definition [ key_type HASH prefixes [ b ] ] \
                         attributes [ [ identifier n attribute page type NUMERIC ] ]";
-    let (service, (listener, port)) = (Service::start(&[]), source());
-    let (mut user, pack) = (client(&service), |line: &str| packed(&mut line.split(' ')));
+    let service = Service::start(&[]);
+    let (listener, port) = source();
+    let mut user = client(&service);
+    let pack = |line: &str| packed(&mut line.split(' '));
     run(&mut user, &format!("REPLICAOF 127.0.0.1 {port}")).unwrap();
     let (mut replica, _) = Replica::accept(&listener);
     // One index, with the words `alias` and `page`.
@@ -211,7 +214,8 @@ fn search_indexes_of_a_redis_are_taken_over() {
 
 #[test]
 fn search_indexes_in_a_known_encoding_need_no_questions() {
-    let (service, (listener, port)) = (Service::start(&[]), source());
+    let service = Service::start(&[]);
+    let (listener, port) = source();
     let mut user = client(&service);
     run(&mut user, &format!("REPLICAOF 127.0.0.1 {port}")).unwrap();
     let (mut replica, _) = Replica::accept(&listener);

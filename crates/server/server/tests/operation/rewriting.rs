@@ -103,8 +103,10 @@ fn files_that_are_no_longer_appended_to_are_refused() {
 #[test]
 fn after_a_crash_the_store_continues_unless_the_files_were_put_back() {
     for is_put_back in [false, true] {
-        let (backup, directory) = (directory(&[]), directory(&[]));
-        let (path, folder) = (directory.path(), directory.path().join("appendonlydir"));
+        let backup = directory(&[]);
+        let directory = directory(&[]);
+        let path = directory.path();
+        let folder = directory.path().join("appendonlydir");
         let server = TestServer::new().with_port().set("dir", path.display());
         let url = format!("redis://127.0.0.1:{}/", server.port());
         let server = server.start();

@@ -118,7 +118,8 @@ fn a_server_that_was_a_replica_by_command_resumes_unless_its_data_has_changed() 
     for (change, snapshots) in
         [("GET a", "1"), ("SET b 2", "2"), ("SWAPDB 0 1", "2"), ("FLUSHALL", "2")]
     {
-        let (source, mut replica) = (primary(), primary());
+        let source = primary();
+        let mut replica = primary();
         send(&source, "SET a 1");
         follow(&replica, &source);
         replica.restart();
@@ -185,7 +186,8 @@ fn after_a_failover_only_a_replica_with_other_writes_needs_a_snapshot() {
 
 #[test]
 fn the_old_primary_resumes_as_a_replica() {
-    let (mut old, new) = (primary(), primary());
+    let mut old = primary();
+    let new = primary();
     follow(&new, &old);
     for round in 0..2 {
         send(&old, "RPUSH list old");

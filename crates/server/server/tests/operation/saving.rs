@@ -30,7 +30,8 @@ pub fn original(directory: &Path, name: &str) -> Vec<u8> {
 fn a_point_writes_the_rdb_file_and_flushall_empties_it() {
     let directory = directory(&[]);
     let service = Service::start_with_redis_options(directory.path(), &[&["save", "1", "2"]]);
-    let (mut client, file) = (client(&service), directory.path().join("dump.rdb"));
+    let mut client = client(&service);
+    let file = directory.path().join("dump.rdb");
     let started = info(&mut client, "rdb_last_save_time");
     let () = client.set("first", 1).unwrap();
     assert_eq!(info(&mut client, "rdb_changes_since_last_save"), "1");
@@ -47,12 +48,14 @@ fn a_point_writes_the_rdb_file_and_flushall_empties_it() {
 
 #[test]
 fn the_rounds_of_a_backup_are_no_changes() {
-    let (directory, backups) = (directory(&[]), directory(&[]));
+    let backups = directory(&[]);
+    let directory = directory(&[]);
     let url = format!("file://{}", backups.path().display());
     let options: [&[&str]; 3] =
         [&["save", "9000", "1"], &["backup-to", &url], &["backup-lag", "500ms"]];
     let service = Service::start_with_redis_options(directory.path(), &options);
-    let (mut client, store) = (client(&service), service.server().data.store_for_tests());
+    let mut client = client(&service);
+    let store = service.server().data.store_for_tests();
     eventually("rounds pass without a change", || {
         redis::cmd("SAVE").exec(&mut client).unwrap();
         let saved = store.last_version();
@@ -67,11 +70,13 @@ fn the_rounds_of_a_backup_are_no_changes() {
 
 #[test]
 fn a_redis_can_continue_after_save_and_rounds_of_a_backup() {
-    let (directory, backups) = (directory(&[]), directory(&[]));
+    let backups = directory(&[]);
+    let directory = directory(&[]);
     let url = format!("file://{}", backups.path().display());
     let options: [&[&str]; 2] = [&["backup-to", &url], &["backup-lag", "500ms"]];
     let service = Service::start_with_redis_options(directory.path(), &options);
-    let (mut client, store) = (client(&service), service.server().data.store_for_tests());
+    let mut client = client(&service);
+    let store = service.server().data.store_for_tests();
     eventually("rounds pass without a change", || {
         redis::cmd("SAVE").exec(&mut client).unwrap();
         let saved = store.last_version();
@@ -86,7 +91,8 @@ fn a_redis_can_continue_after_save_and_rounds_of_a_backup() {
 fn a_redis_can_continue_after_save_and_a_sweep() {
     let directory = directory(&[]);
     let service = Service::start_with_redis_options(directory.path(), &[]);
-    let (mut client, elements) = (client(&service), service.server().data.databases().elements());
+    let mut client = client(&service);
+    let elements = service.server().data.databases().elements();
     eventually("SAVE comes before the sweep", || {
         let () = client.rpush("list", vec!["x".repeat(9000); 2]).unwrap();
         redis::pipe().del("list").cmd("SAVE").exec(&mut client).unwrap();
@@ -136,9 +142,8 @@ fn an_rdb_file_that_was_there_stays_fresh() {
 #[test]
 fn append_only_files_are_either_current_or_unloadable() {
     let directory = directory(APPEND_ONLY);
-    let (path, start) = (directory.path(), || {
-        Service::start_with_redis_options(directory.path(), &[&["appendonly", "yes"]])
-    });
+    let path = directory.path();
+    let start = || Service::start_with_redis_options(directory.path(), &[&["appendonly", "yes"]]);
     for (number, key) in [(3, "first-run"), (4, "second-run")] {
         let service = start();
         let () = client(&service).set(key, 1).unwrap();

@@ -49,7 +49,8 @@ fn vector_writes() -> impl FnMut(usize) -> String {
 #[test]
 fn replaced_vectors_do_not_double_the_memory() {
     let server = TestServer::new().start();
-    let (client, mut vector_write) = (&mut server.client(), vector_writes());
+    let client = &mut server.client();
+    let mut vector_write = vector_writes();
     run(
         client,
         "FT.CREATE i SCHEMA v VECTOR HNSW 10 M 8 EF_CONSTRUCTION 32 TYPE UINT8 DIM 64 DISTANCE_METRIC L2",
@@ -119,7 +120,8 @@ fn writers_of_large_documents_wait_sooner() {
 #[test]
 fn a_search_without_a_timeout_ends_if_others_wait_for_it() {
     let server = TestServer::new().start();
-    let (slow, other) = (&mut server.client(), &mut server.client());
+    let slow = &mut server.client();
+    let other = &mut server.client();
     run(slow, "FT.CREATE i SCHEMA t TEXT");
     let words = |form: &str| {
         (0..30_000).map(|it| form.replace('N', &it.to_string())).collect::<Vec<_>>().join("|")
@@ -282,7 +284,8 @@ fn open_cursor(client: &mut Connection) -> Option<i64> {
 #[test]
 fn cursors_belong_to_their_user_and_take_no_room_of_others() {
     let server = TestServer::new().set("maxmemory-clients", "16mb").start();
-    let (ann, bob) = (&mut server.client(), &mut server.client());
+    let ann = &mut server.client();
+    let bob = &mut server.client();
     run(ann, "FT.CREATE i SCHEMA n TAG");
     let value = "x".repeat(50_000);
     (0..20).for_each(|key| run(ann, &format!("HSET {key} n 1 other {value}")));

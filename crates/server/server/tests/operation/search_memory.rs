@@ -46,7 +46,8 @@ fn repeated(count: usize, part: impl Fn(usize) -> String) -> String {
 #[test]
 fn a_key_that_does_not_fit_fails_alone_also_after_a_restart() {
     let mut server = start();
-    let (before, client) = (peak(&server), &mut server.client());
+    let before = peak(&server);
+    let client = &mut server.client();
     let fields = repeated(1000, |it| format!(" t AS t{it} TAG"));
     let vector = "VECTOR HNSW 8 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2 M 64";
     let numbers = repeated(100, |it| format!(" $.n AS n{it} NUMERIC"));
@@ -176,7 +177,8 @@ fn an_index_above_the_limit_is_described_and_dropped_with_its_keys() {
 #[test]
 fn a_request_that_multiplies_a_path_or_a_value_is_bounded() {
     let server = start();
-    let (before, client) = (peak(&server), &mut server.client());
+    let before = peak(&server);
+    let client = &mut server.client();
     let path = format!("${}", ".a".repeat(10_000));
     expect(
         client,

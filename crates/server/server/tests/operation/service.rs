@@ -72,7 +72,8 @@ impl Service {
         let tls_port = if with_tls { free_port("127.0.0.1") } else { 0 };
         let setup = setup.unset("unixsocket").with_port().set("tls-port", tls_port);
         let setup = setup.set("bind", "127.0.0.1").set("admin-address", "127.0.0.1:0");
-        let (port, mut embedded) = (setup.port(), Embedded::new(setup.set_all(settings)));
+        let port = setup.port();
+        let mut embedded = Embedded::new(setup.set_all(settings));
         embedded.launch(sources, start)?;
         Ok(Service { embedded, port, tls_port })
     }

@@ -184,7 +184,8 @@ fn each_accepted_user_is_read_back() {
         for (number, word) in WORDS.into_iter().enumerate() {
             client.ask(&["ACL", "SETUSER", word, "on"]).unwrap();
             for (place, rule) in RULES.into_iter().enumerate() {
-                let (name, rule) = (format!("user-{number}-{place}"), rule.replace('?', word));
+                let name = format!("user-{number}-{place}");
+                let rule = rule.replace('?', word);
                 client.ask(&["ACL", "SETUSER", &name, &rule]).unwrap();
             }
         }

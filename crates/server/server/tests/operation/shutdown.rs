@@ -54,7 +54,8 @@ fn writes_pause_until_the_replica_has_acknowledged_all() {
 #[test]
 fn an_aborted_shutdown_lets_writes_go_on() {
     let (primary, _replica) = followed();
-    let (mut operator, mut writer) = (begin_shutdown(&primary), primary.client());
+    let mut operator = begin_shutdown(&primary);
+    let mut writer = primary.client();
     writer.send(&["INCR", "a"]).unwrap();
     send(&primary, "SHUTDOWN ABORT");
     let refusal = Reply::Error("ERR Errors trying to SHUTDOWN. Check logs.".to_owned());

@@ -40,8 +40,10 @@ fn timer(service: &Service, stream: &TcpStream) -> Option<u64> {
     const KEEPALIVE: &str = "02";
     const RETRANSMISSION: &str = "01";
     const TICKS: u64 = 100;
-    let (port, peer) = (service.port, stream.local_addr().unwrap().port());
-    let (local, remote) = (format!("0100007F:{port:04X}"), format!("0100007F:{peer:04X}"));
+    let port = service.port;
+    let peer = stream.local_addr().unwrap().port();
+    let local = format!("0100007F:{port:04X}");
+    let remote = format!("0100007F:{peer:04X}");
     // The list may miss a socket while others change. An unacknowledged reply hides the timer.
     let field = aryavarth_testkit::eventually_some("the socket is listed and idle", || {
         let all = std::fs::read_to_string("/proc/net/tcp").unwrap();

@@ -98,7 +98,8 @@ fn certificates_of_clients_are_asked_for_as_the_settings_say() {
         [("yes", false, true, false), ("optional", true, true, false), ("no", true, true, true)]
     {
         let secure = Secure::start(&[("tls-auth-clients", asked)]);
-        let (known, unknown) = (secure.authority.sign(), other.sign());
+        let known = secure.authority.sign();
+        let unknown = other.sign();
         for version in [&TLS12, &TLS13] {
             let serves = |identity| {
                 is_served(&mut secure.open(client(&secure.authority, identity, &[version])))
@@ -168,7 +169,9 @@ fn a_server_does_not_start_on_wrong_files_and_says_which() {
     let authority = Authority::new();
     let files = Files::new(&authority.sign(), &authority);
     let refusal = |files: &Files| start(files, &[]).err().unwrap().to_string();
-    let (certificate, key, ca) = (files.certificate(), files.key(), files.authority());
+    let certificate = files.certificate();
+    let key = files.key();
+    let ca = files.authority();
 
     write(&ca, "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n");
     assert!(refusal(&files).starts_with(&format!("{}: holds a certificate", ca.display())));
@@ -221,7 +224,8 @@ fn who_takes_replies_slowly_gets_them_all() {
         let count = 24;
         stream.write_all("*2\r\n$3\r\nGET\r\n$1\r\nk\r\n".repeat(count).as_bytes()).unwrap();
         let expected = count * (value.len() + format!("${}\r\n\r\n", value.len()).len());
-        let (mut have, mut bytes) = (0, vec![0; 48 << 10]);
+        let mut have = 0;
+        let mut bytes = vec![0; 48 << 10];
         let mut reads = 0;
         while have < expected {
             have += stream.read(&mut bytes).unwrap();
@@ -241,7 +245,8 @@ fn what_was_sent_before_the_end_is_answered() {
     let secure = Secure::start(&NO_CERTIFICATES);
     let count = 10_000;
     let request = "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n*2\r\n$3\r\nGET\r\n$1\r\nk\r\n";
-    let (requests, replies) = (request.repeat(count), "+OK\r\n$1\r\nv\r\n".repeat(count));
+    let requests = request.repeat(count);
+    let replies = "+OK\r\n$1\r\nv\r\n".repeat(count);
     for version in [&TLS12, &TLS13] {
         let mut stream = secure.open(client(&secure.authority, None, &[version]));
         stream.write_all(requests.as_bytes()).unwrap();

@@ -75,7 +75,8 @@ fn the_log_and_info_say_that_nothing_is_kept_and_nothing_is_synced() {
     let directory = directory(&[]);
     let server = transient(directory.path()).start();
     run(&server, &["CONFIG SET appendfsync everysec", "CONFIG SET appendfsync always", "SET a 1"]);
-    let (mut client, place) = (client(&server), directory.path().to_str().unwrap());
+    let mut client = client(&server);
+    let place = directory.path().to_str().unwrap();
     for text in [server.log().text(), client.info("aryavarth_durability")] {
         assert!(
             text.lines().any(|it| it.contains("nothing is kept") && it.contains(place)),

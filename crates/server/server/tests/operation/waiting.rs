@@ -91,7 +91,8 @@ fn jobs_do_not_go_to_workers_that_have_left() {
 fn a_long_line_is_served_in_order_and_before_others_take_anything() {
     const WORKERS: usize = 1000;
     let service = Service::start(&[("io-threads", "2")]);
-    let (mut client, mut rival) = (service.connect(), service.connect());
+    let mut client = service.connect();
+    let mut rival = service.connect();
     let mut workers = Vec::new();
     for number in 0..WORKERS {
         workers.extend(wait_together(&service, 1, |_| "BLPOP jobs 0\r\n".to_owned()));
@@ -120,7 +121,8 @@ fn thousands_of_waits_end_at_the_same_moment() {
 #[test]
 fn a_client_that_has_left_takes_no_element_though_its_requests_filled_the_socket() {
     let service = Service::start(&[]);
-    let (mut leaving, mut other) = (service.connect(), service.connect());
+    let mut leaving = service.connect();
+    let mut other = service.connect();
     let long = "v".repeat(8 << 20);
     let requests = format!("BLPOP jobs 0\r\n*2\r\n$4\r\nECHO\r\n${}\r\n{long}\r\n", long.len());
     leaving.set_write_timeout(Some(TIMEOUT)).unwrap();

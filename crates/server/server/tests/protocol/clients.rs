@@ -103,7 +103,8 @@ fn an_atomic_pipeline_sees_itself_and_nothing_between() {
 #[test]
 fn a_transaction_is_tried_again_when_a_watched_key_changes() {
     with_both(|served, protocol| {
-        let (mut client, mut other) = (served.connect(protocol), served.connect(protocol));
+        let mut client = served.connect(protocol);
+        let mut other = served.connect(protocol);
         let () = client.set("balance", 100).unwrap();
         let mut tries = 0;
         let (balance,): (i64,) = redis::transaction(&mut client, &["balance"], |client, pipe| {
@@ -189,7 +190,8 @@ fn users_may_do_what_they_may() {
 #[test]
 fn a_killed_client_can_come_back() {
     with_both(|served, protocol| {
-        let (mut client, mut other) = (served.connect(protocol), served.connect(protocol));
+        let mut client = served.connect(protocol);
+        let mut other = served.connect(protocol);
         let id: u64 = redis::cmd("CLIENT").arg("ID").query(&mut other).unwrap();
         let kill = |client: &mut Connection| -> usize {
             redis::cmd("CLIENT").arg("KILL").arg("ID").arg(id).query(client).unwrap()

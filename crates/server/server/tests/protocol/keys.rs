@@ -104,10 +104,13 @@ fn keys_of_several_batches_go_too() {
 #[test]
 fn a_scan_shows_whatever_stays() {
     let server = start("os");
-    let (mut client, mut other) = (connect(&server), connect(&server));
+    let mut client = connect(&server);
+    let mut other = connect(&server);
     client.fill(5000);
     for options in ["", "COUNT 3000", "MATCH key:* COUNT 100"] {
-        let (mut seen, mut cursor, mut calls) = (HashSet::new(), "0".to_owned(), 0);
+        let mut seen = HashSet::new();
+        let mut cursor = "0".to_owned();
+        let mut calls = 0;
         loop {
             let (next, keys) = client.scan(&cursor, options);
             seen.extend(keys);

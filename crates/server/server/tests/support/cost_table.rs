@@ -76,7 +76,8 @@ impl Subject {
     fn fill_commands(&mut self, kind: &str, command: &str) -> Vec<String> {
         match command.split_once(" ... ") {
             Some((start, element)) => {
-                let (start, elements) = (self.expand(start), self.for_each_element(element));
+                let start = self.expand(start);
+                let elements = self.for_each_element(element);
                 let parts = elements.chunks(FILLED_AT_ONCE);
                 parts.map(|part| format!("{start} {}", part.join(" "))).collect()
             }

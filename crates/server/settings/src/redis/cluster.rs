@@ -87,7 +87,8 @@ impl ClusterOptions {
     fn problem(&self, config: &Config, name: &str, what: &str, advice: &str) -> Problem {
         let place =
             self.0.get(name).map_or_else(|| config.place_of(name), |(_, place)| place.clone());
-        let (what, advice) = (what.to_owned(), Some(advice.to_owned()));
+        let what = what.to_owned();
+        let advice = Some(advice.to_owned());
         Problem { place, setting: Some(name.to_owned()), what, advice }
     }
 }

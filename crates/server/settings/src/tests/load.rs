@@ -117,7 +117,8 @@ fn flags_override_the_environment_which_overrides_the_file() {
 
 #[test]
 fn a_variable_names_the_file_unless_a_flag_does() {
-    let (one, other) = (Scratch::new("port = 1"), Scratch::new("port = 2"));
+    let one = Scratch::new("port = 1");
+    let other = Scratch::new("port = 2");
     let path = one.path();
     let mut sources = from(&[("ARYAVARTH_CONFIG", path.to_str().unwrap())], &[]);
     assert_eq!(Config::load(&sources).unwrap().port, 1);

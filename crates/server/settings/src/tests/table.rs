@@ -110,7 +110,8 @@ fn the_store_has_the_bounds_of_the_engine() {
 /// A node with smaller limits than the others follows them all the same.
 #[test]
 fn the_store_takes_what_clients_may_not_write() {
-    let (key, value) = (Bytes(10), Bytes(100));
+    let key = Bytes(10);
+    let value = Bytes(100);
     let strict = Config { max_key_length: key, max_value_length: value, ..Config::default() };
     assert_eq!(format!("{:?}", strict.store_options()), format!("{:?}", Options::default()));
 }

@@ -79,7 +79,8 @@ impl Context {
 
     /// The failure of a command that needs the files of a store, if the store is behind a server.
     pub fn needs_files(&self, endpoint: &Endpoint) -> Failure {
-        let (command, address) = (self.command, &endpoint.address);
+        let command = self.command;
+        let address = &endpoint.address;
         let message = format!(
             "`{command}` works on the files of a store, and cannot access those of {address}"
         );

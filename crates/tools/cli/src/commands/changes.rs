@@ -70,8 +70,9 @@ pub fn run(arguments: &Changes, context: &Context, output: &mut Output) -> Resul
     // If the user may not send `INFO`, the server counts as unsharded. A sharded one then refuses `CHANGES`.
     let info = link.info("cluster").ok();
     let is_sharded = info.is_some_and(|info| info.number("cluster_enabled") == Some(1));
-    let (positions, links, left) =
-        (BTreeMap::new(), BTreeMap::new(), arguments.limit.unwrap_or(u64::MAX));
+    let positions = BTreeMap::new();
+    let links = BTreeMap::new();
+    let left = arguments.limit.unwrap_or(u64::MAX);
     let mut consumer =
         Consumer { arguments, endpoint, is_sharded, positions, links, left, rounds: 0 };
     consumer.begin(&mut link)?;
@@ -207,7 +208,8 @@ impl Consumer<'_> {
         let (key, key_base64) = change.field("key").bytes().map_or((None, None), spell);
         let words: Option<Vec<&str>> = command().map(|word| str::from_utf8(word).ok()).collect();
         let command_base64 = words.is_none().then(|| command().map(to_base64).collect());
-        let (batch, shard) = (text(change, "batch"), self.is_sharded.then_some(shard));
+        let batch = text(change, "batch");
+        let shard = self.is_sharded.then_some(shard);
         output.json(&Line {
             position,
             batch,

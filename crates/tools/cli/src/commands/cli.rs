@@ -26,7 +26,8 @@ pub fn run(arguments: &Cli, context: &Context, output: &mut Output) -> Result<()
 fn at_server(arguments: &Cli, endpoint: &Endpoint, output: &mut Output) -> Result<()> {
     let form = form(arguments, output.style());
     let protocol = if arguments.resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-    let (timeout, mut endpoint) = (endpoint.timeout, Endpoint { protocol, ..endpoint.clone() });
+    let timeout = endpoint.timeout;
+    let mut endpoint = Endpoint { protocol, ..endpoint.clone() };
     endpoint.address.database = arguments.target.database.or(endpoint.address.database);
     if !arguments.tool.0.is_empty() {
         return crate::redis_cli::run_tool(arguments, endpoint, form, output);

@@ -30,7 +30,8 @@ pub fn run(arguments: &Compact, context: &Context, output: &mut Output) -> Resul
     store.close()?;
     drop(progress);
     let json = json!({ "segments": done.segments, "bytes_freed": done.bytes_freed });
-    let (segments, freed) = (counted(done.segments, "segment"), HumanBytes(done.bytes_freed));
+    let segments = counted(done.segments, "segment");
+    let freed = HumanBytes(done.bytes_freed);
     output.result(&json, &format!("compacted {segments}, freed {freed}"))?;
     if corrupt == 0 {
         return Ok(());

@@ -72,7 +72,8 @@ pub fn run(url: &str, arguments: &Import, context: &Context, output: &mut Output
         style,
     };
     let read = copy.run(&mut link);
-    let (changed, rewritten) = (copy.changed, copy.rewritten);
+    let changed = copy.changed;
+    let rewritten = copy.rewritten;
     let (stored, outcome) = skipped.finish(filler, read, style);
     let copied = stored.saturating_sub(rewritten);
     // Closing the store may have taken long.
@@ -132,7 +133,8 @@ impl Source {
             None => numbers(link)?,
         };
         let pattern = arguments.pattern.as_ref().map(|text| text.as_encoded_bytes().to_vec());
-        let (times, copied) = (Times::of(link)?, chosen.map(|_| Seen::new()));
+        let times = Times::of(link)?;
+        let copied = chosen.map(|_| Seen::new());
         Ok(Source { databases, pattern, times, changes, copied, expired: None, writes: None })
     }
 
@@ -157,7 +159,8 @@ impl Source {
         self.changes.collect()?;
         self.changes.check_leaders()?;
         self.changes.check_statistics().map_err(hinted)?;
-        let (mut present, mut gone) = (0, 0);
+        let mut present = 0;
+        let mut gone = 0;
         for node in 0..self.changes.nodes.len() {
             let mut keys = self.take_changed(node);
             for database in self.selections() {
@@ -271,7 +274,8 @@ impl Copy<'_, '_> {
         self.select(link, database)?;
         let mut progress = Progress::new("copying", Unit::Entries);
         // The keys of the cluster's nodes that were reached so far.
-        let (mut seen, mut total) = (0, self.source.pattern.is_none().then_some(0));
+        let mut seen = 0;
+        let mut total = self.source.pattern.is_none().then_some(0);
         at_each(link, |link| {
             if let Some(total) = &mut total {
                 *total += size(link)?;

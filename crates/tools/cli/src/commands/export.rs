@@ -94,8 +94,10 @@ fn write_lines(
     corruption: &mut Corruption,
     lost: &mut Losses,
 ) -> Result<u64> {
-    let (is_part, mut line) = (source.is_part(), Vec::new());
-    let (mut written, mut unread) = (0, Losses::default());
+    let is_part = source.is_part();
+    let mut line = Vec::new();
+    let mut written = 0;
+    let mut unread = Losses::default();
     source.records(corruption, &mut unread, &mut |database, record| {
         let database = if is_part { 0 } else { database };
         if format != Format::Jsonl && (database > 0 || record.tag != ValueTag::PLAIN) {

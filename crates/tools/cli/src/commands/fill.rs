@@ -244,7 +244,8 @@ pub enum Unfit {
 impl Unfit {
     /// Checks the lengths of the key and the value.
     pub fn of(operation: &Operation) -> Option<Unfit> {
-        let (key, value) = (operation.key().len(), operation.value().len());
+        let key = operation.key().len();
+        let value = operation.value().len();
         if key > MAX_KEY_LENGTH {
             Some(Unfit::Key(key))
         } else {

@@ -76,7 +76,8 @@ fn from_file(
     let read = lines(&mut filler, &mut databases, &mut definitions, &mut unreadable, file);
     let result = finish(&mut filler, read);
     report_refused(&filler, &mut unreadable)?;
-    let (records, batches) = (filler.stored, filler.batches);
+    let records = filler.stored;
+    let batches = filler.batches;
     let closed = filler.close();
     result?;
     closed?;
@@ -185,7 +186,8 @@ fn lines(
 ) -> std::result::Result<(), Stop> {
     let mut progress = Progress::new("importing", Unit::Bytes);
     let mut line = Vec::new();
-    let (mut number, mut bytes) = (0, 0);
+    let mut number = 0;
+    let mut bytes = 0;
     while source.read_line(&mut line, MAX_LINE_LENGTH)? {
         number += 1;
         bytes += line.len() as u64;

@@ -164,13 +164,15 @@ fn resolve(
         return Ok(Content::Known);
     };
     if large.is_none() {
-        let (directory, options) = (context.directory()?, context.reading());
+        let directory = context.directory()?;
+        let options = context.reading();
         let store = KvStore::open_with(directory, options.clone().access(StoreAccess::ReadOnly))
             .or_else(|_| KvStore::salvage(directory, options))?;
         *large = Some(LargeCollections::of(&store)?);
     }
     let Some(large) = large else { return Ok(Content::Known) };
-    let (tag, value_type) = (record.tag, ValueType::of(record.tag, value));
+    let tag = record.tag;
+    let value_type = ValueType::of(record.tag, value);
     let expires_at = types::key_deadline(tag, value, record.expires_at);
     record.expires_at = expires_at;
     let root =

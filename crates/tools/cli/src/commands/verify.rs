@@ -40,7 +40,9 @@ pub fn run(context: &Context, output: &mut Output) -> Result<()> {
         false => (Vec::new(), advice(&report.corruption, context)),
     };
     let segments = report.segments;
-    let (records, bytes, corruption) = (report.records, report.bytes, report.corruption);
+    let records = report.records;
+    let bytes = report.bytes;
+    let corruption = report.corruption;
     show_result(&Checked { records, segments, bytes, corruption, inconsistent }, &advice, output)
 }
 

@@ -91,7 +91,8 @@ impl<'a> JsonRecord<'a> {
         tag: ValueTag,
         expires_at: Option<UnixMillis>,
     ) -> JsonRecord<'a> {
-        let (value_type, expires_at) = (type_name(tag, &[]), expires_at.map(|at| at.0));
+        let value_type = type_name(tag, &[]);
+        let expires_at = expires_at.map(|at| at.0);
         JsonRecord { cmd: "Deadline", value_type, expires_at, ..JsonRecord::remove(key) }
     }
 

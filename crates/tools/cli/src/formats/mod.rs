@@ -233,7 +233,8 @@ mod tests {
     use super::*;
 
     fn entry(key: &[u8], value: &[u8], expires_at: Option<u64>) -> Record {
-        let (tag, expires_at) = (ValueTag::PLAIN, expires_at.map(UnixMillis));
+        let tag = ValueTag::PLAIN;
+        let expires_at = expires_at.map(UnixMillis);
         Record { key: key.to_vec(), value: value.to_vec(), tag, version: Some(1), expires_at }
     }
 
@@ -278,7 +279,8 @@ mod tests {
         for entry in entries {
             for format in [Format::Jsonl, Format::Tsv] {
                 let expires_at = entry.expires_at.filter(|_| format == Format::Jsonl);
-                let (key, value) = (entry.key.clone(), entry.value.clone());
+                let key = entry.key.clone();
+                let value = entry.value.clone();
                 let read = format.parse(&line(format, &entry), 1);
                 let tag = ValueTag::PLAIN;
                 assert_eq!(
@@ -295,7 +297,8 @@ mod tests {
             let tag = ValueTag::new(number);
             let record = Record { tag, ..entry(b"key", b"\0\xff", None) };
             let written = line(Format::Jsonl, &record);
-            let (key, value) = (record.key.clone(), record.value.clone());
+            let key = record.key.clone();
+            let value = record.value.clone();
             let read = Format::Jsonl.parse(&written, 1);
             assert_eq!(
                 read,
@@ -309,7 +312,8 @@ mod tests {
     #[test]
     fn lines_hold_values_without_newlines() {
         let read = Format::Lines.parse(b" \xffx\r", 7);
-        let (key, value) = (b"7".to_vec(), b" \xffx\r".to_vec());
+        let key = b"7".to_vec();
+        let value = b" \xffx\r".to_vec();
         assert_eq!(read, Ok(Some(Item::Record(0, Operation::set(key, value)))));
         assert_eq!(line(Format::Lines, &entry(b"7", b" \xffx\r", None)), b" \xffx\r");
         assert!(Format::Lines.write(0, &entry(b"7", b"a\nb", None), &mut Vec::new()).is_err());

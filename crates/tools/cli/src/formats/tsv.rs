@@ -67,7 +67,8 @@ mod tests {
             assert!(parse(line).is_err(), "{line:?}");
         }
         let read = parse(b"a\\tb\t\\\\n\\n\r");
-        let (key, value) = (b"a\tb".to_vec(), b"\\n\n".to_vec());
+        let key = b"a\tb".to_vec();
+        let value = b"\\n\n".to_vec();
         assert_eq!(read, Ok(Operation::set(key, value)));
     }
 }

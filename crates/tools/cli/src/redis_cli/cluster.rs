@@ -53,7 +53,8 @@ impl Node {
         let host = if host.is_empty() { asked.host.clone() } else { host.to_owned() };
         let ranges = ranges.iter().filter(|range| !range.starts_with('[')).filter_map(|range| {
             let (first, last) = range.split_once('-').unwrap_or((range, range));
-            let (first, last) = (first.parse().ok()?, last.parse().ok()?);
+            let first = first.parse().ok()?;
+            let last = last.parse().ok()?;
             (first <= last && last < SLOTS).then_some((first, last))
         });
         Some(Node {
@@ -118,7 +119,8 @@ fn leaders_by_slot(nodes: &[Node]) -> BTreeMap<usize, Rc<str>> {
 /// Runs a subcommand.
 pub fn run(options: &Options, words: &[OsString], output: &mut Output) -> Result<()> {
     let words: Vec<String> = words.iter().map(|word| word.to_string_lossy().into_owned()).collect();
-    let (is_option, name) = (|word: &str| word.starts_with("--cluster-"), words[0].as_str());
+    let is_option = |word: &str| word.starts_with("--cluster-");
+    let name = words[0].as_str();
     if name == "help" {
         return output.bytes(HELP.as_bytes());
     }
@@ -213,7 +215,8 @@ fn connect_to_one(endpoint: &Endpoint, node: &Node) -> Result<Link> {
 
 /// Prints the leaders with their keys, and returns the number of keys.
 fn info(endpoint: &Endpoint, nodes: &[Node], output: &mut Output) -> Result<()> {
-    let (mut keys, mut leaders) = (0, 0);
+    let mut keys = 0;
+    let mut leaders = 0;
     for node in nodes.iter().filter(|node| !node.is_replica) {
         let mut link = connect_to_one(endpoint, node)?;
         let count = match link.try_ask(&cmd("DBSIZE"), Effect::Reads)? {
@@ -221,7 +224,8 @@ fn info(endpoint: &Endpoint, nodes: &[Node], output: &mut Output) -> Result<()> 
             _ => 0,
         };
         let replicas = nodes.iter().filter(|other| other.leader == node.id).count();
-        let (id, slots) = (node.id.get(..8).unwrap_or(&node.id), node.slots());
+        let id = node.id.get(..8).unwrap_or(&node.id);
+        let slots = node.slots();
         output.line(&format!(
             "{} ({id}...) -> {count} keys | {slots} slots | {replicas} slaves.",
             node.name()

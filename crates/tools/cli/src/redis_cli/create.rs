@@ -49,7 +49,8 @@ fn refuse_member(node: &Endpoint) -> Result<()> {
 }
 
 fn await_replicas(first: &Endpoint, count: usize) -> Result<()> {
-    let (mut before, mut stable) = (None, 0);
+    let mut before = None;
+    let mut stable = 0;
     for _ in 0..CHECKS {
         let status = text(&ask(first, cmd("CLUSTER").arg("STATUS"))?);
         let now = serde_json::from_str(&status).ok().and_then(|status: ClusterStatus| {

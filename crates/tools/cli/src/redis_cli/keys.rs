@@ -49,7 +49,8 @@ fn each_page(
     options: &Options,
     mut visit: impl FnMut(&mut Link, &[Vec<u8>]) -> Result<()>,
 ) -> Result<()> {
-    let (mut cursor, mut steps) = (b"0".to_vec(), 0_u64);
+    let mut cursor = b"0".to_vec();
+    let mut steps = 0_u64;
     loop {
         let mut scan = cmd("SCAN").arg(&cursor);
         if let Some(pattern) = &options.pattern {
@@ -123,7 +124,8 @@ pub fn largest(options: &Options, measure: Measure, output: &mut Output) -> Resu
         return most_used(&mut link, options, output);
     }
     let mut samples: BTreeMap<&str, Sample> = BTreeMap::new();
-    let (mut sampled, mut length) = (0_u64, 0_usize);
+    let mut sampled = 0_u64;
+    let mut length = 0_usize;
     each_page(&mut link, options, |link, keys| {
         let types = keys.iter().map(|key| cmd("TYPE").arg(key)).collect::<Vec<_>>();
         let types = pipeline(link, &types)?;
@@ -152,7 +154,8 @@ pub fn largest(options: &Options, measure: Measure, output: &mut Output) -> Resu
             length += key.len();
             sampled += 1;
             if sample.largest.as_ref().is_none_or(|(largest, _)| size > *largest) {
-                let (name_of_key, unit) = (quoted(key), unit_of(measure, info));
+                let name_of_key = quoted(key);
+                let unit = unit_of(measure, info);
                 output.line(&format!(
                     "[{percent:05.2}%] Biggest {name:<6} found so far '{name_of_key}' with {size} {unit}"
                 ))?;
@@ -194,7 +197,8 @@ fn summary(
     for info @ TypeInfo { name, .. } in types() {
         let (keys, total) = samples.get(name).map_or((0, 0), |sample| (sample.keys, sample.total));
         let percent = average(100.0 * keys as f64, sampled);
-        let (unit, average) = (unit_of(measure, info), average(total as f64, keys));
+        let unit = unit_of(measure, info);
+        let average = average(total as f64, keys);
         output.line(&format!(
             "{keys} {name}s with {total} {unit} ({percent:05.2}% of keys, avg size {average:.2})"
         ))?;

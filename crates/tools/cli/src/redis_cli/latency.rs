@@ -56,7 +56,8 @@ pub fn run(options: &Options, has_history: bool, output: &mut Output) -> Result<
     let is_live = io::stdout().is_terminal() && options.form == Form::Formatted;
     let usual = if has_history { HISTORY } else { ONCE };
     let range = if options.interval.is_zero() { usual } else { options.interval };
-    let (mut samples, mut began) = (Samples::NONE, Instant::now());
+    let mut samples = Samples::NONE;
+    let mut began = Instant::now();
     loop {
         let sent = Instant::now();
         link.try_ask(&cmd("PING"), Effect::Reads)?;

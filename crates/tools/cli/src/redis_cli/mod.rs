@@ -69,8 +69,10 @@ pub fn run_tool(cli: &Cli, endpoint: Endpoint, form: Form, output: &mut Output) 
     let Some(tool) = Options::read([&cli.tool.0[..], &cli.command].concat())? else {
         return output.bytes(help::USAGE.as_bytes());
     };
-    let (repeat, interval) = (cli.repeat, cli.interval.unwrap_or_default());
-    let (on_moved, on_error) = (OnMoved::Follow, OnError::Fail);
+    let repeat = cli.repeat;
+    let interval = cli.interval.unwrap_or_default();
+    let on_moved = OnMoved::Follow;
+    let on_error = OnError::Fail;
     run_mode(&Options { endpoint, form, repeat, interval, on_moved, on_error, ..tool }, output)
 }
 

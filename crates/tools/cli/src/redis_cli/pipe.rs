@@ -65,7 +65,8 @@ pub fn run(options: &Options, output: &mut Output) -> Result<()> {
     };
     // A reply that no server sends by itself marks the end.
     let mark = format!("{:032x}", fastrand::u128(..)).into_bytes();
-    let (mut is_announced, mut silence) = (false, Duration::ZERO);
+    let mut is_announced = false;
+    let mut silence = Duration::ZERO;
     loop {
         transfer.send()?;
         if transfer.is_sent() && !is_announced {

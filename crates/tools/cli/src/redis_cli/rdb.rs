@@ -99,7 +99,8 @@ fn copy(link: &mut Link, end: RdbLength, target: &mut impl Write) -> Result<u64>
         RdbLength::Until(mark) => mark,
     };
     // The last bytes are held back, as they may be the mark.
-    let (mut held, mut written) = (Vec::new(), 0);
+    let mut held = Vec::new();
+    let mut written = 0;
     loop {
         let bytes = link.connection().fill_buf().map_err(wrong)?;
         if bytes.is_empty() {

@@ -22,7 +22,8 @@ pub fn run(options: &Options, output: &mut Output) -> Result<()> {
     let mut link = options.endpoint.connect()?;
     let interval =
         if options.interval.is_zero() { Duration::from_secs(1) } else { options.interval };
-    let (mut number, mut before) = (0_u64, None);
+    let mut number = 0_u64;
+    let mut before = None;
     loop {
         let info = match link.try_ask(&cmd("INFO"), Effect::Reads)? {
             Value::Error(error) => return Err(failure(format!("ERROR: {error}"))),

@@ -54,7 +54,8 @@ impl Options {
             .expect("the provider speaks the versions that rustls does")
             .dangerous()
             .with_custom_certificate_verifier(verifier);
-        let (certificate, key) = (self.certificate.as_deref(), self.key.as_deref());
+        let certificate = self.certificate.as_deref();
+        let key = self.key.as_deref();
         let config = certificates::of_client(builder, certificate, key)?;
         Ok(Some(Tls { config, name: self.server_name.clone() }))
     }

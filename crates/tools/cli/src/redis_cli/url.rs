@@ -68,7 +68,8 @@ fn leading_number(part: &[u8]) -> Result<Option<u64>, &'static str> {
 }
 
 fn decode(part: &[u8]) -> Result<Vec<u8>, &'static str> {
-    let (mut bytes, mut decoded) = (part.iter().copied(), Vec::new());
+    let mut bytes = part.iter().copied();
+    let mut decoded = Vec::new();
     while let Some(byte) = bytes.next() {
         let mut digit = || {
             let digit = bytes.next().and_then(|digit| char::from(digit).to_digit(16));

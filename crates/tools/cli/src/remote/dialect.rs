@@ -28,7 +28,8 @@ impl Dialect {
                 without_handshake(endpoint, error)
             }
             (Dialect::RedisCli, ConnectError::Tcp(error) | ConnectError::Handshake(error)) => {
-                let (address, reason) = (&endpoint.address, reason(error));
+                let address = &endpoint.address;
+                let reason = reason(error);
                 Failure::new(
                     Exit::Unreachable,
                     format!("Could not connect to Redis at {address}: {reason}"),
@@ -65,7 +66,8 @@ pub fn complain(text: &str) {
 }
 
 fn without_reply(link: &Link, broken: &ConnectionError, effect: Effect) -> Failure {
-    let (name, endpoint) = (link.name(), link.endpoint());
+    let name = link.name();
+    let endpoint = link.endpoint();
     let message = match broken {
         ConnectionError::Closed => format!("{name} closed the connection"),
         ConnectionError::Timeout => format!("no answer from {name} within {:?}", endpoint.timeout),
@@ -93,7 +95,8 @@ fn without_reply(link: &Link, broken: &ConnectionError, effect: Effect) -> Failu
 }
 
 fn without_socket(endpoint: &Endpoint, error: &io::Error) -> Failure {
-    let (address, timeout) = (&endpoint.address, endpoint.timeout);
+    let address = &endpoint.address;
+    let timeout = endpoint.timeout;
     let message = match error.kind() {
         io::ErrorKind::ConnectionRefused => format!("no server at {address}: connection refused"),
         io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => {

@@ -220,7 +220,9 @@ mod tests {
 
     #[test]
     fn collections_are_restored() {
-        let (key, value, tag) = (b"k".to_vec(), b"v".to_vec(), ValueTag::new(4));
+        let key = b"k".to_vec();
+        let value = b"v".to_vec();
+        let tag = ValueTag::new(4);
         let set = Operation::Set { key, value, tag, expires_at: None };
         let packed = command(&set, Payloads::Stored).packed();
         assert!(packed.starts_with(b"*6\r\n$7\r\nRESTORE\r\n$1\r\nk\r\n$1\r\n0\r\n"));

@@ -163,7 +163,8 @@ impl Link {
     }
 
     fn greet(&mut self) -> Result<()> {
-        let (mut greeting, steps) = (Vec::new(), self.login_steps());
+        let mut greeting = Vec::new();
+        let steps = self.login_steps();
         for (step, _) in &steps {
             step.pack_into(&mut greeting);
         }

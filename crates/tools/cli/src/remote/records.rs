@@ -79,7 +79,8 @@ pub fn visit_records(
     }
     let mut found = found.into_iter().peekable();
     while found.peek().is_some() {
-        let (mut group, mut size) = (Vec::new(), 0);
+        let mut group = Vec::new();
+        let mut size = 0;
         while let Some((wanted, length)) = found.next_if(|_| size < FETCH_BYTES) {
             size = length.saturating_add(size);
             group.push(wanted);
@@ -105,7 +106,8 @@ fn survey(link: &mut Link, keys: Vec<Vec<u8>>) -> Result<Survey> {
         cmd("STRLEN").arg(key).pack_into(&mut packed);
     }
     link.send(&packed).map_err(|broken| link.lost(&broken, Effect::Reads))?;
-    let (mut found, mut others) = (Vec::with_capacity(keys.len()), Vec::new());
+    let mut found = Vec::with_capacity(keys.len());
+    let mut others = Vec::new();
     let mut vanished = Vec::new();
     for key in keys {
         let reply = link.answer(Effect::Reads)?;

@@ -107,7 +107,8 @@ impl ClusterIngest {
             }),
         };
         refused.sort_by_key(|record| record.before);
-        let (records, bytes) = (batch.len() as u64, batch.bytes());
+        let records = batch.len() as u64;
+        let bytes = batch.bytes();
         let is_alone = records == 1;
         let result = result.map(|()| refused).map_err(|failure| {
             if is_alone { failure } else { failure.after_part("an unknown part of its batch") }
@@ -120,7 +121,8 @@ impl ClusterIngest {
         batch: &'b Batch,
         broken: &mut [Option<Failure>],
     ) -> Unwritten<'b> {
-        let (mut unwritten, mut keys) = (Unwritten::default(), BTreeSet::new());
+        let mut unwritten = Unwritten::default();
+        let mut keys = BTreeSet::new();
         for (number, operation) in batch.operations().iter().enumerate() {
             let owner = self.leaders.owner(operation.key());
             if broken[owner].is_some() {

@@ -83,7 +83,9 @@ impl RemoteStore {
         }
         // In a cluster, this also finds the node with the key.
         self.link.ask(&cmd("TYPE").arg(key), Effect::Reads)?;
-        let (times, mut found, mut unreadable) = (self.times()?, None, None);
+        let times = self.times()?;
+        let mut found = None;
+        let mut unreadable = None;
         visit_records(&mut self.link, vec![key.to_vec()], Some(times), &mut |item| {
             match item {
                 Item::Record(record) => found = Some(record),
@@ -163,7 +165,8 @@ impl RemoteStore {
     /// The number of keys, or of those that begin with `prefix`.
     pub fn count(&mut self, prefix: Option<&[u8]>) -> Result<u64> {
         across_failovers(&mut self.link, |link, _| {
-            let (mut count, mut seen) = (0, Seen::new());
+            let mut count = 0;
+            let mut seen = Seen::new();
             at_each(link, |link| {
                 count += match prefix {
                     Some(prefix) => count_prefix(link, prefix, &mut seen)?,
@@ -226,7 +229,8 @@ pub fn size(link: &mut Link) -> Result<u64> {
 }
 
 fn count_prefix(link: &mut Link, prefix: &[u8], seen: &mut Seen) -> Result<u64> {
-    let (mut pages, mut count) = (Pages::of(Selection::of_prefix(prefix)), 0);
+    let mut pages = Pages::of(Selection::of_prefix(prefix));
+    let mut count = 0;
     while let Some(keys) = pages.next(link)? {
         count += keys.iter().filter(|key| seen.is_new(key)).count() as u64;
     }

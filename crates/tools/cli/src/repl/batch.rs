@@ -40,7 +40,8 @@ impl Batch<'_> {
         let connected = self.session.connect();
         self.tolerate(connected)?;
         let mut source = Source::open(&Place::Standard)?;
-        let (mut line, mut number) = (Vec::new(), 0_u64);
+        let mut line = Vec::new();
+        let mut number = 0_u64;
         while source.read_line(&mut line, MAX_LINE_LENGTH)? {
             number += 1;
             match split_bytes(&line) {

@@ -226,7 +226,8 @@ fn argument(value: &Value) -> Argument {
         is_multiple: false,
         repeats_token: false,
     };
-    let (mut kind, mut parts) = (String::new(), Vec::new());
+    let mut kind = String::new();
+    let mut parts = Vec::new();
     for (field, value) in pairs(value) {
         match field.as_str() {
             // `display_text` follows `name` and replaces it.

@@ -40,7 +40,8 @@ impl Form {
 
     /// The reply to the command `words`, as it is printed.
     pub fn show(&self, value: &Value, words: &[Vec<u8>], dialect: Dialect) -> Vec<u8> {
-        let (mut bytes, is_plain) = (Vec::new(), render::is_plain(words));
+        let mut bytes = Vec::new();
+        let is_plain = render::is_plain(words);
         match (self, dialect) {
             // Such texts end with a newline of their own.
             (_, Dialect::RedisCli) if is_plain => {

@@ -58,7 +58,9 @@ impl<'a> Printer<'a> {
             return Ok(());
         }
         let slot = moved.details().and_then(|details| details.split(' ').next());
-        let (slot, host, port) = (slot.unwrap_or_default(), &place.host, place.port);
+        let slot = slot.unwrap_or_default();
+        let host = &place.host;
+        let port = place.port;
         self.remark(&format!("-> Redirected to slot [{slot}] located at {host}:{port}"))
     }
 

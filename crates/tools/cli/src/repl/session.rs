@@ -62,7 +62,9 @@ pub struct Session {
 impl Session {
     /// A session that is not connected yet. `timeout` applies to commands that do not block.
     pub fn new(endpoint: Endpoint, on_moved: OnMoved, timeout: Option<Duration>) -> Session {
-        let (link, in_transaction, interrupted) = (None, false, Arc::default());
+        let link = None;
+        let in_transaction = false;
+        let interrupted = Arc::default();
         Session { endpoint, link, on_moved, in_transaction, interrupted, timeout }
     }
 
@@ -205,7 +207,8 @@ impl Session {
         }
         // At zero, the command has become a stream of messages.
         let mut left = expected_replies(words);
-        let (since, timeout) = (Instant::now(), self.timeout.filter(|_| !may_block(words)));
+        let since = Instant::now();
+        let timeout = self.timeout.filter(|_| !may_block(words));
         let is_late = || timeout.is_some_and(|timeout| since.elapsed() >= timeout);
         loop {
             match self.link()?.receive() {

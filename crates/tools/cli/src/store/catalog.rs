@@ -27,7 +27,8 @@ pub fn catalog_entries(stored: Option<Vec<u8>>) -> Result<Vec<Entry>> {
 pub fn check_index(entry: &Entry) -> Result<()> {
     let Entry::Index(index) = entry else { return Ok(()) };
     Definition::of_entry(index).map(drop).map_err(|error| {
-        let (name, why) = (index.name.escape_ascii(), error.to_string());
+        let name = index.name.escape_ascii();
+        let why = error.to_string();
         let text = format!("the search index \"{name}\" is invalid: {}", why.escape_debug());
         Failure::new(Exit::Input, text)
     })

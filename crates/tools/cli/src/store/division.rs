@@ -41,7 +41,8 @@ pub fn divide(
     let elements = store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered());
     let Ok(elements) = elements else { return Ok(None) };
     let id = CollectionId::new(Slot::of(key), fastrand::u64(..));
-    let (mut batch, mut written) = (WriteBatch::new(), Ok(()));
+    let mut batch = WriteBatch::new();
+    let mut written = Ok(());
     let mut emit = |key: &[u8], effect: Effect<'_>| {
         batch.push(key, effect);
         if batch.bytes() >= BATCH_BYTES && written.is_ok() {
@@ -78,7 +79,8 @@ mod tests {
         let names: Vec<String> = (0..60_000).map(|number| format!("member {number}")).collect();
         let scores = (0..).map(f64::from);
         let set: SortedSet = names.iter().map(String::as_bytes).zip(scores).collect();
-        let (mut value, tag) = (Vec::new(), ValueType::SortedSet.tag());
+        let mut value = Vec::new();
+        let tag = ValueType::SortedSet.tag();
         set.encode(&mut value);
         let root = divide(&store, &store, (b"key", &value, tag)).unwrap().unwrap();
         assert_eq!(root.tag, ValueType::SortedSet.root_tag());

@@ -144,7 +144,8 @@ impl Ingest {
                     let text = "several databases cannot be copied into one keyspace: choose one with --db";
                     return Err(Failure::new(Exit::Usage, text));
                 }
-                let (number, name) = (database.keyspace_number(), database.keyspace_name());
+                let number = database.keyspace_number();
+                let name = database.keyspace_name();
                 let keyspace =
                     directory.store.numbered_keyspace(number, &name, Keyspace::hashed())?;
                 directory.keyspace = keyspace;
@@ -169,7 +170,8 @@ impl Ingest {
             Ingest::Server(server) => server.submit(batch),
             Ingest::Cluster(cluster) => cluster.submit(batch),
             Ingest::Directory(DirectoryIngest { directory, outcomes }) => {
-                let (records, bytes) = (batch.len() as u64, batch.bytes());
+                let records = batch.len() as u64;
+                let bytes = batch.bytes();
                 let outcomes = outcomes.0.clone();
                 let done = move |result: aryavarth::Result<_>| {
                     let result = result.map(|_| Vec::new()).map_err(Into::into);

@@ -20,7 +20,8 @@ fn tree(path: &Path) -> Vec<PathBuf> {
 #[test]
 fn a_backup_is_private_and_replaces_nothing() {
     aryavarth_testkit::program("aryavarth-server");
-    let (place, to) = (Place::new(), Place::new());
+    let place = Place::new();
+    let to = Place::new();
     place.text(&["set", "k", "v"]);
     let url = format!("file://{}", place.path("my%20copy").display());
     place.run(&["backup", &url]).success().stdout(contains("backed up 1 key"));
@@ -39,7 +40,8 @@ fn a_backup_is_private_and_replaces_nothing() {
 #[test]
 fn an_empty_store_has_a_backup() {
     aryavarth_testkit::program("aryavarth-server");
-    let (place, to) = (Place::new(), Place::new());
+    let place = Place::new();
+    let to = Place::new();
     place.text(&["set", "k", "v"]);
     place.text(&["rm", "k"]);
     place.text(&["backup", to.path("copy").to_str().unwrap()]);
@@ -94,7 +96,8 @@ fn a_server_keeps_its_data_unless_all_of_a_backup_arrives() {
 
 #[test]
 fn limits_of_clients_do_not_apply_to_a_restore() {
-    let (place, to) = (Place::new(), Place::new());
+    let place = Place::new();
+    let to = Place::new();
     let (_server, mut client, port) = serve_with(&place, &[]);
     let value: Vec<u8> = std::iter::repeat_with(|| fastrand::u8(..)).take(3 << 20).collect();
     client.call(&[b"SET", b"long", &value]);
@@ -108,7 +111,8 @@ fn limits_of_clients_do_not_apply_to_a_restore() {
 
 #[test]
 fn a_backup_and_a_restore_touch_only_what_was_named() {
-    let (place, to) = (Place::new(), Place::new());
+    let place = Place::new();
+    let to = Place::new();
     let (_server, mut client, port) = serve_with(&place, &[]);
     let library = b"#!lua name=l\nredis.register_function('f', function() return 1 end)";
     client.call(&[b"FUNCTION", b"LOAD", library]);
@@ -117,7 +121,8 @@ fn a_backup_and_a_restore_touch_only_what_was_named() {
         at(port, &to, &["backup", mistyped]).code(2).stderr(contains("URL"));
     }
     at(port, &to, &["backup", "copy"]).success();
-    let (url, copy) = (format!("redis://127.0.0.1:{port}/3"), to.path("copy"));
+    let url = format!("redis://127.0.0.1:{port}/3");
+    let copy = to.path("copy");
     let old = format!("127.0.0.1:{port}");
     for words in [["restore", copy.to_str().unwrap()], ["migrate", &old]] {
         let refused =
@@ -131,7 +136,8 @@ fn a_backup_and_a_restore_touch_only_what_was_named() {
 #[test]
 fn a_backup_is_of_one_moment_although_writes_outrun_its_snapshot() {
     const KEYS: u64 = 200;
-    let (place, to) = (Place::new(), Place::new());
+    let place = Place::new();
+    let to = Place::new();
     let (_server, mut client, port) = serve_with(&place, &["--snapshot-memory", "1"]);
     let padding = "x".repeat(100_000);
     run(&mut client, "SELECT 2");
@@ -164,7 +170,8 @@ fn a_backup_is_of_one_moment_although_writes_outrun_its_snapshot() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_collection_may_be_longer_than_any_value() {
-    let (place, to) = (Place::new(), Place::new());
+    let place = Place::new();
+    let to = Place::new();
     let (_server, mut client, port) = serve_with(&place, &[]);
     let item = |number: u32| number.to_be_bytes().repeat(1 << 18);
     (0..530).for_each(|number| _ = client.call(&[b"RPUSH", b"list", &item(number)]));

@@ -108,7 +108,8 @@ fn a_store_with_the_rdb_form_opens_and_is_converted_by_a_change() {
 
 #[test]
 fn an_import_refuses_an_invalid_definition() {
-    let (directory, served) = (Place::new(), Place::new());
+    let directory = Place::new();
+    let served = Place::new();
     let (_server, _, port) = serve_with(&served, &[]);
     let valid = index("a", "\"n\"");
     let invalid = index("b", "\"n\"").replace("SCHEMA", "OTHER");

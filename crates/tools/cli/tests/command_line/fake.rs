@@ -264,7 +264,8 @@ impl Fake {
             "CLUSTER" if !state.slots.is_empty() => state.slots.clone().into_bytes(),
             "CLIENT" => b"+OK\r\n".to_vec(),
             "INFO" => {
-                let (info, databases) = (state.info, state.databases());
+                let info = state.info;
+                let databases = state.databases();
                 let text =
                     format!("# Server\r\nredis_version:7.2.0\r\ntcp_port:1\r\n{info}{databases}");
                 bulk(text.as_bytes())

@@ -35,12 +35,14 @@ impl Source {
     /// from the first `SCAN` until the copy has begun so many rounds of changes.
     fn with_writes(&self, rounds: usize) -> String {
         let writer = Writer { connection: self.server.client(), writes: 0, rounds };
-        let (writer, address) = (Arc::new(Mutex::new(writer)), self.address.clone());
+        let writer = Arc::new(Mutex::new(writer));
+        let address = self.address.clone();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let proxy = listener.local_addr().unwrap().to_string();
         std::thread::spawn(move || {
             for client in listener.incoming() {
-                let (server, writer) = (TcpStream::connect(&address).unwrap(), Arc::clone(&writer));
+                let server = TcpStream::connect(&address).unwrap();
+                let writer = Arc::clone(&writer);
                 std::thread::spawn(move || forward(&client.unwrap(), &server, &writer));
             }
         });
@@ -51,7 +53,8 @@ impl Source {
 fn forward(mut client: &TcpStream, mut server: &TcpStream, writer: &Mutex<Writer>) {
     client.set_nodelay(true).unwrap();
     server.set_nodelay(true).unwrap();
-    let (mut replies, mut receiver) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+    let mut replies = server.try_clone().unwrap();
+    let mut receiver = client.try_clone().unwrap();
     std::thread::spawn(move || std::io::copy(&mut replies, &mut receiver));
     let mut buffer = vec![0; 64 << 10];
     while let Ok(length @ 1..) = client.read(&mut buffer) {
@@ -80,7 +83,8 @@ impl Writer {
         for _ in 0..10 {
             self.writes += 1;
             let key = format!("key:{}", self.writes * 7919 % KEYS);
-            let (key, other) = (key.as_bytes(), format!("new:{}", self.writes));
+            let key = key.as_bytes();
+            let other = format!("new:{}", self.writes);
             let words: Vec<&[u8]> = match self.writes % 5 {
                 0 => vec![b"DEL", key],
                 1 => vec![b"SET", key, b"changed"],
@@ -106,11 +110,13 @@ fn writes_during_a_copy_are_copied() {
     let mut connection = source.server.client();
     let code = b"#!lua name=one\nredis.register_function('one', function() return 1 end)";
     connection.call(&[b"FUNCTION", b"LOAD", code]);
-    let (target, url) = (Place::new(), format!("redis://{}", source.with_writes(2)));
+    let target = Place::new();
+    let url = format!("redis://{}", source.with_writes(2));
     let said = target.text(&["--durability", "os", "import", "--from", &url]);
     assert!(said.contains("changes made meanwhile"), "{said}");
     assert_eq!(source.server.terminate(), Some(0));
-    let (theirs, ours) = (exported(&source.place), exported(&target));
+    let theirs = exported(&source.place);
+    let ours = exported(&target);
     assert!(theirs == ours, "{} and {} records", theirs.len(), ours.len());
     let server = target.serve(&[]);
     let mut connection = server.client();
@@ -120,7 +126,8 @@ fn writes_during_a_copy_are_copied() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_copy_fails_if_clients_do_not_stop() {
-    let (source, target) = (Source::start(), Place::new());
+    let source = Source::start();
+    let target = Place::new();
     let url = format!("redis://{}", source.with_writes(usize::MAX));
     let failed = target.run(&["--durability", "os", "import", "--from", &url]).code(7);
     failed.stderr(contains("still write to").and(contains("stop the clients")));
@@ -129,7 +136,8 @@ fn a_copy_fails_if_clients_do_not_stop() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_source_that_hides_its_changes_is_compared() {
-    let (source, target) = (Source::start(), Place::new());
+    let source = Source::start();
+    let target = Place::new();
     let mut connection = source.server.client();
     let mut permit = |rules: &str| {
         let words = format!("ACL SETUSER ann reset on >secret ~* {rules}");

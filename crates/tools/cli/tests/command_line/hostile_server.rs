@@ -15,7 +15,8 @@ fn fails_with(arguments: &str, reply: impl Fn(u16) -> String, message: &str) {
     let reply = reply(port);
     std::thread::spawn(move || {
         for stream in listener.incoming() {
-            let (mut stream, reply) = (BufReader::new(stream.unwrap()), reply.clone());
+            let mut stream = BufReader::new(stream.unwrap());
+            let reply = reply.clone();
             std::thread::spawn(move || {
                 while ReplyDecoder::default().read(&mut stream).is_ok() {
                     let _ = stream.get_mut().write_all(reply.as_bytes());

@@ -37,7 +37,8 @@ fn write(
     for (suffix, value) in elements {
         own.set(id.key(part, suffix), value);
     }
-    let (root, tag) = (id.root(), value_type.root_tag());
+    let root = id.root();
+    let tag = value_type.root_tag();
     let root = Effect::Set { value: &root, tag, expires_at: None };
     batch.in_keyspace(KeyspaceNumber::DEFAULT).push(key.as_bytes(), root);
     store.write(&batch).unwrap();
@@ -79,7 +80,8 @@ fn verify_finds_a_collection_that_contradicts_itself() {
 
 #[test]
 fn collections_of_a_server_are_whole() {
-    let (place, long) = (Place::new(), "x".repeat(100));
+    let place = Place::new();
+    let long = "x".repeat(100);
     let server = place.serve(&[]);
     let mut connection = server.client();
     for number in 0..100 {

@@ -77,7 +77,8 @@ const WRITES: &[(&str, &str)] = &[
 
 /// The longest length up to `most` that is accepted.
 fn longest(most: usize, mut is_accepted: impl FnMut(usize) -> bool) -> Option<usize> {
-    let (mut accepted, mut refused) = (None, most + 1);
+    let mut accepted = None;
+    let mut refused = most + 1;
     let mut length = most;
     while accepted.map_or(0, |it| it + 1) < refused {
         if is_accepted(length) {
@@ -121,7 +122,8 @@ fn contents(client: &mut Connection) -> BTreeMap<&'static str, Reply> {
 }
 
 fn check_all_ways(limits: &'static Limits) {
-    let (lengths, mut failures) = (find_lengths(limits), Vec::new());
+    let lengths = find_lengths(limits);
+    let mut failures = Vec::new();
     for (name, way) in WAYS.iter().filter(|(name, _)| !limits.refusing.contains(name)) {
         let lengths = lengths.clone();
         let fill = move |client: &mut Connection| {
@@ -131,7 +133,8 @@ fn check_all_ways(limits: &'static Limits) {
         };
         let check = || {
             let mut from = Node::filled_by(Place::with(limits.settings), fill);
-            let (before, to) = (contents(&mut from.client), Place::with(limits.settings));
+            let before = contents(&mut from.client);
+            let to = Place::with(limits.settings);
             way(from, &to);
             let after = contents(&mut Node::start(to).client);
             Vec::from_iter(before.keys().copied().filter(|read| before[read] != after[read]))

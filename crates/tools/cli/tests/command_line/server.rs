@@ -336,7 +336,8 @@ fn refusals_have_their_codes() {
 
 #[test]
 fn a_command_goes_where_the_keys_are_but_not_for_ever() {
-    let (one, other) = (Remote::new(), Remote::new());
+    let one = Remote::new();
+    let other = Remote::new();
     // A node that knows no better.
     let moved = format!("MOVED 1 {}", other.address).leak();
     for command in ["SET", "GET", "DEL"] {
@@ -425,7 +426,8 @@ fn a_live_server_is_copied_with_its_expiry() {
 
 #[test]
 fn databases_keep_their_numbers_unless_one_is_chosen() {
-    let (place, source) = (Place::new(), Fake::start());
+    let place = Place::new();
+    let source = Fake::start();
     source.put(b"first", b"0", None);
     source.select(3);
     source.put(b"third", b"3", None);
@@ -463,7 +465,8 @@ fn an_old_server_reports_how_long_a_key_has_left() {
 
 #[test]
 fn all_types_are_copied_and_exported() {
-    let (remote, source) = (Remote::new(), Fake::start());
+    let remote = Remote::new();
+    let source = Fake::start();
     let text = |text: &str| text.as_bytes().to_vec();
     let list = rdb::encode(&Object::List(vec![text("a"), text("b")]));
     let members = Object::SortedSet(vec![(text("ann"), 1.0), (text("bob"), 0.1 + 0.2)]);
@@ -525,7 +528,8 @@ fn what_cannot_be_copied_is_counted() {
 
 #[test]
 fn a_copy_skips_and_names_what_the_target_refuses() {
-    let (remote, source) = (Remote::new(), source());
+    let remote = Remote::new();
+    let source = source();
     remote.fake.limit_values(1000);
     source.put(b"long", &[b'x'; 2000], None);
     let url = source.url();

@@ -110,7 +110,8 @@ impl Known {
                 let at = step / 4 % SLOTS;
                 let progress = &mut self.slots[at as usize];
                 progress.tried += 1;
-                let (key, number) = (slot(client, at), progress.tried);
+                let key = slot(client, at);
+                let number = progress.tried;
                 if removes(number) {
                     write_request(into, &[b"DEL", key.as_bytes()]);
                 } else {
@@ -163,7 +164,8 @@ impl Known {
     fn work(&mut self, client: usize, socket: &Path, replies: &AtomicU64) {
         let Ok(mut connection) = Connection::at_socket(socket) else { return };
         let depth = DEPTHS[client];
-        let (mut sent, mut request) = (VecDeque::new(), Vec::new());
+        let mut sent = VecDeque::new();
+        let mut request = Vec::new();
         loop {
             // What is under way is at times all answered before more is sent, at times half of it.
             while sent.len() < depth {
@@ -227,7 +229,8 @@ fn load<R>(
     let socket = server.socket().to_owned();
     std::thread::scope(|scope| {
         for (client, known) in known.iter_mut().enumerate() {
-            let (socket, replies) = (&socket, &replies);
+            let socket = &socket;
+            let replies = &replies;
             scope.spawn(move || known.work(client, socket, replies));
         }
         eventually("enough replies", || replies.load(Ordering::Relaxed) >= enough);

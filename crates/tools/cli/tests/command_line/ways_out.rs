@@ -130,7 +130,8 @@ fn await_info(client: &mut Connection, text: &str) {
 
 /// Writes each type, with deadlines and a consumer group, to the databases 0 and 3, a function and an index.
 fn fill(client: &mut Connection, size: Size) {
-    let (count, padding) = (size as u64, if matches!(size, Size::Small) { 1 } else { 2000 });
+    let count = size as u64;
+    let padding = if matches!(size, Size::Small) { 1 } else { 2000 };
     let text = |number: u64| format!("{number:0padding$}");
     let all = |word: &dyn Fn(u64) -> String| (1..=count).map(word).collect::<Vec<_>>().join(" ");
     client.call(&[b"FUNCTION", b"LOAD", b"REPLACE", LIBRARY.as_bytes()]);
@@ -325,7 +326,8 @@ fn check_all_ways(sizes: &[Size]) {
     let mut differences = Vec::new();
     for (name, way) in WAYS {
         eprintln!("{name}");
-        let (mut from, to) = (Node::filled(sizes), Place::new());
+        let mut from = Node::filled(sizes);
+        let to = Place::new();
         let before = contents(&mut from.client);
         assert!(before["3: HPEXPIRETIME hash3 FIELDS 3 1 2 3"].starts_with(":4102444800000,:-1,"));
         way(from, &to);
@@ -371,7 +373,9 @@ fn the_commands_of_a_backup_rebuild_values_of_several_pieces() {
         };
         (contents(client), shown(full.last().unwrap()))
     };
-    let (before, to, place) = (all(&mut from.client), Place::new(), Place::new());
+    let before = all(&mut from.client);
+    let to = Place::new();
+    let place = Place::new();
     assert!(before.1.contains("350-1,cid,:1000,:7"), "{}", before.1);
     let check = |client: &mut Connection| {
         let (reads, groups) = all(client);

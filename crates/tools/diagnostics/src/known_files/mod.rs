@@ -223,7 +223,8 @@ impl KnownFiles {
     /// Adds the file at `present` under the name `file`.
     fn add(&mut self, file: &Path, present: &Path, relation: Relation) -> io::Result<()> {
         let name = file.strip_prefix(&self.directory).map_err(io::Error::other)?.to_owned();
-        let (fingerprint, is_pending) = (fingerprint(present)?, file != present);
+        let fingerprint = fingerprint(present)?;
+        let is_pending = file != present;
         let stamp = if is_pending { None } else { Stamp::of(file) };
         self.list.entries.retain(|it| it.name != name || it.fingerprint != fingerprint);
         let entry = Entry { name, fingerprint, relation, stamp, is_pending, may_be_backup: false };

@@ -131,11 +131,13 @@ impl Replica {
     /// All that was on the disk must be there, and nothing that was taken back.
     pub(super) fn check_recovered(&self, found: &View, reporter: &Reporter<'_>) {
         if found.vote.map(|vote| vote.term) < self.durable.vote.map(|vote| vote.term) {
-            let (then, now) = (self.durable.vote, found.vote);
+            let then = self.durable.vote;
+            let now = found.vote;
             reporter.violation(format_args!("its vote was {then:?} on disk and is {now:?}"));
         }
         if found.base < self.durable.base {
-            let (then, now) = (self.durable.base, found.base);
+            let then = self.durable.base;
+            let now = found.base;
             reporter.violation(format_args!("it had purged up to {then:?} and has up to {now:?}"));
         }
         let first = found.base_index().map_or(0, |base| base + 1);

@@ -128,7 +128,8 @@ impl Shard {
             match self.chosen.get(place(index)) {
                 Some(chosen) if chosen.is(seen) => {}
                 Some(chosen) => {
-                    let (id, term) = (seen.id, chosen.term);
+                    let id = seen.id;
+                    let term = chosen.term;
                     reporter.violation(format_args!(
                         "{id} is acted on, but that of {term:?} is committed"
                     ));

@@ -103,7 +103,8 @@ impl Graph {
 
     /// The transactions on the shortest cycle through `start`.
     fn shortest_cycle(&self, start: usize, most: Dependency) -> Vec<usize> {
-        let (mut previous, mut queue) = (vec![None; self.edges.len()], VecDeque::from([start]));
+        let mut previous = vec![None; self.edges.len()];
+        let mut queue = VecDeque::from([start]);
         while let Some(node) = queue.pop_front() {
             for next in self.successors(node, most) {
                 if previous[next].is_none() {

@@ -37,7 +37,8 @@ impl<'h> List<'h> {
     /// Finds the anomalies that are no cycles. The other methods rely on that.
     pub fn check_reads(&self, outcomes: &[Outcome]) -> Result<(), Found> {
         for &(reader, seen) in &self.reads {
-            let (mut rest, mut earlier) = (seen, BTreeSet::new());
+            let mut rest = seen;
+            let mut earlier = BTreeSet::new();
             while let Some(value) = rest.first() {
                 let Some(&writer) = self.writers.get(value) else {
                     return Err((Kind::UnwrittenValue, vec![reader]));

@@ -7,7 +7,9 @@ use super::{Kind, Outcome, Step, Transaction, check};
 fn history(text: &str) -> Vec<Transaction<u8>> {
     let digit = |it: &u8| u64::from(it - b'0');
     let transaction = |text: &str| {
-        let (mut steps, mut begun, mut outcome) = (Vec::new(), 0, Outcome::Committed(9));
+        let mut steps = Vec::new();
+        let mut begun = 0;
+        let mut outcome = Outcome::Committed(9);
         for word in text.split_whitespace() {
             match word.as_bytes() {
                 b"!" => outcome = Outcome::Aborted,
@@ -72,7 +74,8 @@ fn has_order(left: &[Transaction<usize>], lists: &[Vec<u64>; 2]) -> bool {
     let is_next = |(place, next): (usize, &Transaction<usize>)| {
         let precedes =
             |it: &Transaction<_>| matches!(it.outcome, Outcome::Committed(end) if end < next.begun);
-        let (mut lists, mut rest) = (lists.clone(), left.to_vec());
+        let mut lists = lists.clone();
+        let mut rest = left.to_vec();
         for step in rest.remove(place).steps {
             match step {
                 Step::Append(key, value) => lists[key].push(value),
@@ -89,11 +92,13 @@ fn has_order(left: &[Transaction<usize>], lists: &[Vec<u64>; 2]) -> bool {
 
 /// Serial transactions, with some stale reads, lost appends, and wrong times and outcomes.
 fn random_history(random: &mut fastrand::Rng) -> Vec<Transaction<usize>> {
-    let (mut lists, mut history) = ([Vec::new(), Vec::new()], Vec::new());
+    let mut lists = [Vec::new(), Vec::new()];
+    let mut history = Vec::new();
     for number in 0..5 {
         let mut steps = Vec::new();
         for value in (number * 3..).take(random.usize(1..=3)) {
-            let (key, is_faulty) = (random.usize(..2), random.u8(..12) == 0);
+            let key = random.usize(..2);
+            let is_faulty = random.u8(..12) == 0;
             if random.bool() {
                 lists[key].extend((!is_faulty).then_some(value));
                 steps.push(Step::Append(key, value));
@@ -116,7 +121,8 @@ fn random_history(random: &mut fastrand::Rng) -> Vec<Transaction<usize>> {
 
 #[test]
 fn it_agrees_with_a_search_through_all_orders() {
-    let (mut random, mut valid) = (fastrand::Rng::with_seed(0), 0);
+    let mut random = fastrand::Rng::with_seed(0);
+    let mut valid = 0;
     for _ in 0..20_000 {
         let history = random_history(&mut random);
         let expected = has_order(&history, &Default::default());

@@ -36,7 +36,8 @@ fn three() -> Reports {
     let mut topology = Topology::found(ClusterId(7), shards, ReplicationFactor::Three, new_node(1));
     for id in [2, 3] {
         topology.apply(&Change::AddNode(new_node(id))).unwrap();
-        let (node, state) = (NodeId(id), NodeState::Active);
+        let node = NodeId(id);
+        let state = NodeState::Active;
         topology.apply(&Change::SetNodeState { node, state }).unwrap();
     }
     let voters = || (1..=3).map(NodeId).collect();
@@ -102,7 +103,8 @@ fn a_running_move_is_no_problem() {
     let mut seen = three();
     assert_eq!(seen.summary(), Summary { state: Condition::Ok, ..Summary::default() });
     seen.topology.apply(&Change::AddNode(new_node(4))).unwrap();
-    let (node, state) = (NodeId(4), NodeState::Active);
+    let node = NodeId(4);
+    let state = NodeState::Active;
     seen.topology.apply(&Change::SetNodeState { node, state }).unwrap();
     let step = Move { add: [NodeId(4)].into(), remove: [NodeId(2)].into() };
     seen.topology.apply(&Change::BeginMove { shard: ShardId(1), step }).unwrap();
@@ -218,7 +220,8 @@ fn a_shard_without_a_leader_is_down_after_the_election_timeout() {
 #[test]
 fn a_removed_node_with_missing_copies_is_reported_with_an_action() {
     let mut seen = three();
-    let (node, state) = (NodeId(3), NodeState::Gone);
+    let node = NodeId(3);
+    let state = NodeState::Gone;
     seen.topology.apply(&Change::SetNodeState { node, state }).unwrap();
     seen.silent.insert(node, Duration::from_secs(100));
     let summary = seen.summary();
@@ -244,14 +247,16 @@ fn a_lost_node_that_only_the_meta_group_needs_can_be_removed() {
     let mut seen = three();
     for id in [4, 5] {
         seen.topology.apply(&Change::AddNode(new_node(id))).unwrap();
-        let (node, state) = (NodeId(id), NodeState::Active);
+        let node = NodeId(id);
+        let state = NodeState::Active;
         seen.topology.apply(&Change::SetNodeState { node, state }).unwrap();
     }
     let voters = (1..=5).map(NodeId).collect();
     seen.topology.apply(&Change::AdoptVoters { shard: META_GROUP, voters }).unwrap();
     let leader = seen.heartbeats.get_mut(&NodeId(1)).unwrap();
     leader.led[0].voters = (1..=5).collect();
-    let (node, state) = (NodeId(5), NodeState::Gone);
+    let node = NodeId(5);
+    let state = NodeState::Gone;
     seen.topology.apply(&Change::SetNodeState { node, state }).unwrap();
     seen.silent.insert(node, Duration::from_secs(100));
     let summary = seen.summary();

@@ -157,7 +157,8 @@ fn concurrent_admin_requests_are_applied_one_after_the_other() {
     let all: Vec<&Place> = places.iter().collect();
     await_stable(&all, 3, 3);
     // Either of them can be drained, but not both.
-    let (one, other) = (all[2].id().0, all[3].id().0);
+    let one = all[2].id().0;
+    let other = all[3].id().0;
     let first = all[0].running().node.send_admin_request(AdminRequest::Drain(one));
     let second = all[1].running().node.send_admin_request(AdminRequest::Drain(other));
     let (first, second) = all[0].running().run(futures_util::future::join(first, second));

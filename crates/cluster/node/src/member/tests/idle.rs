@@ -35,7 +35,8 @@ fn idle_nodes_repeat_few_reports_and_still_notice_failures() {
     let revision = || member.known().last_seen.revision();
     wait(6);
 
-    let (period, before) = (member.base.node.idle_period().unwrap(), revision());
+    let period = member.base.node.idle_period().unwrap();
+    let before = revision();
     wait(6);
     assert_eq!(member.base.node.idle_period(), Some(period), "no group has woken");
     assert_eq!(revision(), before, "no report has changed");
@@ -200,7 +201,8 @@ fn an_idle_leader_without_a_majority_answers_nothing_beyond_its_mark() {
     let world = World::new();
     let _entered = world.enter();
     let mut places = three_with_deadlines(&world);
-    let (shard, deadline) = (shard_of(&places, KEYS[0]), write_expiring(&places, KEYS[0], 5));
+    let shard = shard_of(&places, KEYS[0]);
+    let deadline = write_expiring(&places, KEYS[0], 5);
     places.retain(|place| place.running().leads(shard));
     let leader = places[0].running();
     world.eventually("the key expires", || (leader.store.now() >= deadline).then_some(()));
@@ -213,7 +215,8 @@ fn the_next_leader_of_an_idle_shard_starts_after_what_the_last_one_showed() {
     let _entered = world.enter();
     let places = three_with_deadlines(&world);
     wait(&places, 3);
-    let (shard, leader) = (shard_of(&places, KEYS[0]), leader_of(&places, KEYS[0]));
+    let shard = shard_of(&places, KEYS[0]);
+    let leader = leader_of(&places, KEYS[0]);
     let shown = leader.store.now();
     assert!(mark_of(&places, KEYS[0]) < shown);
     drop(leader.run(leader.member().clocks.run_out(shard)));

@@ -83,7 +83,8 @@ fn other_nodes_refuse_a_copied_directory() {
     // With its own address in its topology, the copy does not look for the original.
     let topology = first.running().topology();
     let mut elsewhere = topology.as_ref().clone();
-    let (client, peer) = (twin.client.to_string(), twin.peer.to_string());
+    let client = twin.client.to_string();
+    let peer = twin.peer.to_string();
     let moved = aryavarth_topology::Change::SetAddresses {
         node: id,
         client: client.parse().unwrap(),

@@ -133,7 +133,8 @@ impl Group {
     /// On the leader: whether a majority has so much disk space that the stores
     /// [can grow](Group::can_grow) for a while.
     pub fn has_ample_space(&self) -> bool {
-        let (own, state) = ((self.0.node, self.0.store.fullness()), self.0.state());
+        let own = (self.0.node, self.0.store.fullness());
+        let state = self.0.state();
         state.disk_space.is_ample(state.raft.members().voter_sets(), own)
     }
 
@@ -196,7 +197,8 @@ impl Group {
     pub fn status(&self) -> GroupStatus {
         let snapshots = self.0.transfers.snapshot();
         let state = self.0.state();
-        let (raft, log) = (&state.raft, state.raft.log());
+        let raft = &state.raft;
+        let log = state.raft.log();
         GroupStatus {
             shard: self.0.shard,
             leadership: state.leadership(),

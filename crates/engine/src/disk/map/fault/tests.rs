@@ -178,7 +178,8 @@ fn a_range_read_during_a_change_is_not_taken_for_one() {
             }
             done.store(true, Ordering::Release);
         });
-        let (mut seen, mut is_last) = (0_u64, false);
+        let mut seen = 0_u64;
+        let mut is_last = false;
         while !is_last {
             is_last = done.load(Ordering::Acquire);
             if let Some((start, end)) = SLOT.range() {

@@ -104,7 +104,8 @@ impl Context {
 
     /// Waits until `completions` is full, or until a signal arrives. Returns their number.
     fn wait(&self, completions: &mut [Completion]) -> io::Result<usize> {
-        let (count, start) = (completions.len(), completions.as_mut_ptr());
+        let count = completions.len();
+        let start = completions.as_mut_ptr();
         let no_timeout = ptr::null_mut::<libc::timespec>();
         // SAFETY: the call writes at most `count` completions from `start` on.
         let result = unsafe {

@@ -63,7 +63,8 @@ fn a_rewrite_verifies_and_sorts_one_stretch_after_the_other() {
     assert_eq!(displaced(&store), 1);
     assert_eq!((compact_one(&store), displaced(&store)), (1, 0));
     let offset = |key: u16| {
-        let (contents, key) = (store.contents(), key.to_be_bytes());
+        let contents = store.contents();
+        let key = key.to_be_bytes();
         let keyspace = contents.keyspaces.default_keyspace();
         contents.find(&pin(), keyspace, contents.hash(&key), &key).unwrap().unwrap().0.offset()
     };
@@ -120,7 +121,8 @@ fn a_store_with_background_work_verifies_after_it_has_opened() {
 
 #[test]
 fn a_displaced_key_expires() {
-    let ([a, b, _], disk) = (twins(), SimDisk::new());
+    let [a, b, _] = twins();
+    let disk = SimDisk::new();
     let store = open(&disk);
     store.set_with(&a, "old", crate::SetOptions::new().expire_in(Duration::from_secs(1))).unwrap();
     disk.evict_pages();

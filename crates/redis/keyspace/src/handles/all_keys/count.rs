@@ -31,7 +31,8 @@ pub fn show_count(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandRes
         return Ok(());
     }
     if cx.is_spread() || needs_disk {
-        let (view, keyspace) = (View::of(cx), keyspace.clone());
+        let view = View::of(cx);
+        let keyspace = keyspace.clone();
         return offload(cx, reply, move |data, reply| {
             view.await_commit(data)?;
             reply.integer(keyspace.len().saturating_sub(own) as i64);
@@ -51,7 +52,9 @@ pub fn show_count(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandRes
 /// Counts in a cluster. There is no count for each shard, so all keys are scanned, unless the
 /// scope is the whole store.
 fn count_shards(cx: &mut Context<'_, '_>, scope: Scope, reply: &mut Reply<'_>) -> CommandResult {
-    let (view, asker, keyspace) = (View::of(cx), Asker::of(cx), cx.keyspace().clone());
+    let view = View::of(cx);
+    let asker = Asker::of(cx);
+    let keyspace = cx.keyspace().clone();
     offload(cx, reply, move |data, reply| {
         view.await_commit(data)?;
         let now = data.store.now();
@@ -187,7 +190,9 @@ fn expiring(data: &Data, keyspace: &Keyspace, keys: u64) -> (u64, u64) {
     if !samples_deadlines(data) {
         return (0, 0);
     }
-    let (now, mut found, mut total) = (data.store.clock().running(), 0_u64, 0_u64);
+    let now = data.store.clock().running();
+    let mut found = 0_u64;
+    let mut total = 0_u64;
     let next = keyspace.scan_deadlines(ScanPosition::START, SAMPLE, |_, deadline| {
         found += 1;
         total = total.saturating_add(deadline.0.saturating_sub(now.0));

@@ -23,7 +23,8 @@ pub fn show_random(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandRe
     let scope = cx.scope()?;
     // A retry would draw another key and miss again, so another thread runs the command.
     if cx.is_spread() || cx.access.attempt.is_running() {
-        let (view, asker) = (View::of(cx), Asker::of(cx));
+        let view = View::of(cx);
+        let asker = Asker::of(cx);
         return offload(cx, reply, move |data, reply| {
             view.await_commit(data)?;
             reply.bulk_or_null(committed_key(data, &asker, &scope)?.as_deref());

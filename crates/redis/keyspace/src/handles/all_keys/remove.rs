@@ -94,7 +94,9 @@ fn keys_in_transaction(
     cx: &mut Context<'_, '_>,
     bytes: &mut usize,
 ) -> Result<Vec<Vec<u8>>, CommandError> {
-    let (view, now, data) = (View::of(cx), cx.now(), cx.data());
+    let view = View::of(cx);
+    let now = cx.now();
+    let data = cx.data();
     let mut keys: Vec<Vec<u8>> = view.uncommitted(now).map(<[u8]>::to_vec).collect();
     *bytes += keys.iter().map(|key| key.len() + RECORD).sum::<usize>();
     let mut charged = Ok(());

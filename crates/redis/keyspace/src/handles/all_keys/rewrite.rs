@@ -89,14 +89,18 @@ impl Led {
         let most = most.min(room(&data.store)).min(data.memory_for_writes().max(LONG_WRITE));
         // The change stream needs room for its records in the same batch.
         let most = most / if data.change_stream().is_some() { 4 } else { 1 };
-        let (mut charge, mut step) = (data.charge(Sender::Server), STEP);
+        let mut charge = data.charge(Sender::Server);
+        let mut step = STEP;
         let queues = &data.write_queues;
         let mut batches: Vec<WriteBatch> = queues.queue_ids().map(|_| WriteBatch::new()).collect();
-        let (mut held, mut of_key, mut corruption) = (0, WriteBatch::new(), None);
+        let mut held = 0;
+        let mut of_key = WriteBatch::new();
+        let mut corruption = None;
         for keyspace in databases.iter().map(|database| data.databases.keyspace(*database)) {
             let mut position = Some(ScanPosition::START);
             while let Some(at) = position {
-                let (mut keys, mut length) = (Vec::new(), 0);
+                let mut keys = Vec::new();
+                let mut length = 0;
                 let fits = move |length| length <= STEP_BYTES || step == 1;
                 let scanned = keyspace.scan(at, step, |entry| {
                     length += entry.key.len();

@@ -130,11 +130,12 @@ pub fn show_page(
     asked: Scan,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (matches, stored) =
-        (Matches::new(asked.pattern.as_deref())?, cx.keyspace().estimated_len());
+    let matches = Matches::new(asked.pattern.as_deref())?;
+    let stored = cx.keyspace().estimated_len();
     let count = stored.min(asked.count as u64);
     expect_keys(cx, &matches, count)?;
-    let (view, asker) = (View::of(cx), Asker::of(cx));
+    let view = View::of(cx);
+    let asker = Asker::of(cx);
     let is_short = asked.count.max(spare_reads(cx.data(), &asked)) <= AT_ONCE
         && stored <= LARGE_STORE
         && !matches.is_slow();
@@ -164,7 +165,8 @@ fn go_over(
 ) -> CommandResult {
     let accept =
         |key: &[u8], found| asked.types.accept(found) && scope.has(key) && matches.accept(key);
-    let (now, is_first) = (data.store.now(), asked.from == ScanPosition::START);
+    let now = data.store.now();
+    let is_first = asked.from == ScanPosition::START;
     let mut found = CountedItems::new(reply);
     if is_first {
         let shown = view.typed(now).filter(|(key, found)| accept(key, *found));
@@ -185,8 +187,10 @@ fn go_over(
             }
         }
     };
-    let (mut next, mut left) = (Some(asked.from), asked.count);
-    let (mut spare, mut factor) = (spare_reads(data, asked), 1_usize);
+    let mut next = Some(asked.from);
+    let mut left = asked.count;
+    let mut spare = spare_reads(data, asked);
+    let mut factor = 1_usize;
     while let (Some(position), step @ 1..) = (next, left.min(LONGEST_STEP)) {
         if position != asked.from {
             asker.check(data)?;

@@ -35,7 +35,9 @@ impl Description<'_> {
         key: &[u8],
         describe: impl FnOnce(&mut Description<'_>),
     ) -> Result<Option<Commands>, CommandError> {
-        let (store, mut fits, mut described) = (&cx.data().store, true, 0);
+        let store = &cx.data().store;
+        let mut fits = true;
+        let mut described = 0;
         // The description itself is measured. The change stream or the feed copies it later.
         let charge = &mut |bytes: usize| {
             described += bytes;

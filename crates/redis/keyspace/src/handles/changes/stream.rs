@@ -55,8 +55,9 @@ impl Description<'_> {
 
     fn change_entries(&mut self, Loaded { stream: old, trimming }: &Loaded, new: &Stream<'_>) {
         // What a replica has after the commands so far.
-        let (mut last_id, mut added, mut deleted) =
-            (old.last_id, old.entries_added, old.max_deleted_id);
+        let mut last_id = old.last_id;
+        let mut added = old.entries_added;
+        let mut deleted = old.max_deleted_id;
         let mut length = old.count();
         let first = old.last_id.next().filter(|_| new.last_id > old.last_id);
         for entry in first.into_iter().flat_map(|first| new.range(first, StreamId::MAX)) {
@@ -68,7 +69,8 @@ impl Description<'_> {
             let removed = match trimming {
                 None => removed_ids(old, new),
                 Some(DeletionPolicy::Acknowledged) => {
-                    let (removed, first) = (removed_ids(old, new), new.first().map(|it| it.id));
+                    let removed = removed_ids(old, new);
+                    let first = new.first().map(|it| it.id);
                     let has_gap = first.is_some_and(|first| removed.last() > Some(&first));
                     if has_gap { removed } else { BTreeSet::new() }
                 }
@@ -124,7 +126,8 @@ impl Description<'_> {
         // A replica numbers the releases itself.
         changed.sort_by_key(|(_, pending)| pending.delivered_at);
         for (id, pending) in changed {
-            let (owner, at) = (new.owner(pending), pending.delivered_at.max(0).unsigned_abs());
+            let owner = new.owner(pending);
+            let at = pending.delivered_at.max(0).unsigned_abs();
             // For a deleted entry, `XCLAIM` of Redis is an acknowledgement.
             if owner.is_none() && stream.entry(*id).is_none() && stream.count() <= MAX_RESENT {
                 self.give_up();

@@ -126,7 +126,8 @@ pub(in crate::handles) fn gather(
 ) -> Result<Vec<u8>, CommandError> {
     cx.work().expect_bytes(totals.length)?;
     cx.reserve(Gathered::memory(totals))?;
-    let (mut gathered, mut elements) = (Gathered::new(totals), Elements::in_parts(cx, id, NODES));
+    let mut gathered = Gathered::new(totals);
+    let mut elements = Elements::in_parts(cx, id, NODES);
     let walk = elements.walk(Part::Nodes, &[], Some(NodeNumber::END_OF_TEXT), End::Left);
     let mut walk = walk.expecting(2 + totals.length / TEXT_OF_NODE);
     while let Some(node) = walk.next(&mut elements)? {

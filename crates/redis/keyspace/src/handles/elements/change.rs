@@ -65,7 +65,8 @@ impl Elements<'_, '_, '_> {
         change: Change<'_>,
     ) -> CommandResult {
         self.cx.work().stay_on_thread();
-        let (key, stored) = (self.id.key(part, suffix), self.stored());
+        let key = self.id.key(part, suffix);
+        let stored = self.stored();
         let (state, edit) = self.cx.access.queue_and_editor(self.cx.call.queue_id);
         if let Err(error) = stored.stage(state, (self.id, &key), change, edit) {
             return Err(self.unreadable(error));

@@ -20,7 +20,9 @@ impl Elements<'_, '_, '_> {
 
     /// Number of elements, and the length of their names and values in bytes.
     pub fn size(&mut self) -> Result<(usize, u64), CommandError> {
-        let (mut walk, mut elements, mut bytes) = (self.walk_parts()?, 0, 0);
+        let mut walk = self.walk_parts()?;
+        let mut elements = 0;
+        let mut bytes = 0;
         while let Some(element) = walk.next(self)? {
             elements += 1;
             bytes += (element.key.len() + element.value.len()) as u64;
@@ -37,12 +39,14 @@ impl Elements<'_, '_, '_> {
             // Finds the misses first. Copies that were written ahead cannot be taken back.
             self.size()?;
         }
-        let (mut walk, mut bytes) = (self.walk_parts()?, 0);
+        let mut walk = self.walk_parts()?;
+        let mut bytes = 0;
         self.cx.work().finish_on_thread();
         let mut packer = SortedPacker::default();
         let mut key = Vec::new();
         while let Some(copied) = walk.step(self)? {
-            let (element, arrival) = (copied.with_key(&mut key), copied.arrival());
+            let element = copied.with_key(&mut key);
+            let arrival = copied.arrival();
             bytes += element.key.len() + element.value.len();
             if bytes > MAX_VALUE_LENGTH {
                 return Err(TOO_MUCH);

@@ -81,7 +81,8 @@ impl Elements<'_, '_, '_> {
 
     /// The elements of a compact collection, in one stretch.
     pub(in crate::handles) fn stretch(&mut self) -> Result<Stretch, CommandError> {
-        let (keys, mut stretch) = (self.id.range(self.parts), Stretch::default());
+        let keys = self.id.range(self.parts);
+        let mut stretch = Stretch::default();
         let wanted = self.stored_len()?.min(MAX_ELEMENTS_ON_WORKER as u64) as usize + 1;
         self.cx.work().count_elements(wanted)?;
         let has_more = self.in_blocks(|it| {
@@ -114,7 +115,8 @@ impl Elements<'_, '_, '_> {
         end: End,
     ) -> Result<Walk, CommandError> {
         let (first, behind) = self.limits()?;
-        let (mut from, mut to) = (first.to_vec(), behind.map(|behind| behind.to_vec()));
+        let mut from = first.to_vec();
+        let mut to = behind.map(|behind| behind.to_vec());
         if end == End::Left && places.start > 0 {
             from = self.suffix_at(part, places.start)?;
         } else if end == End::Right && places.end < self.len()? as usize {

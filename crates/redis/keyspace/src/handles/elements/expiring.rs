@@ -109,7 +109,9 @@ impl Elements<'_, '_, '_> {
         let Some(from) = request.first_suffix() else { return Ok(Vec::new()) };
         let expected = request.count.min(MAX_ELEMENTS_ON_WORKER) + 1;
         let mut walk = self.walk(part, &from, None, End::Left).expecting(expected);
-        let (mut found, mut previous, now) = (Vec::new(), None, self.cx.now());
+        let mut found = Vec::new();
+        let mut previous = None;
+        let now = self.cx.now();
         while let Some(element) = walk.next(self)? {
             if part == Part::Expiring
                 && split_deadline(element.value).is_some_and(|(deadline, _)| deadline <= now)
@@ -159,7 +161,8 @@ impl Elements<'_, '_, '_> {
     /// The elements with these ascending places, which are less than [`len`](Elements::len). Fields
     /// that expire come after all others.
     pub(super) fn at_places(&mut self, places: &[u64]) -> Result<Vec<Element>, CommandError> {
-        let (mut found, mut places) = (Vec::with_capacity(places.len()), places.to_vec());
+        let mut found = Vec::with_capacity(places.len());
+        let mut places = places.to_vec();
         // Each call of `keys_at` visits all uncommitted changes. So it gets at least as many
         // places.
         let id = self.id;

@@ -47,7 +47,9 @@ fn draw(
     count: usize,
     random: &mut Rng,
 ) -> Result<Option<BTreeSet<Vec<u8>>>, CommandError> {
-    let (ranges, mut drawn, mut misses) = (elements.ranges(), BTreeSet::new(), 0);
+    let ranges = elements.ranges();
+    let mut drawn = BTreeSet::new();
+    let mut misses = 0;
     while drawn.len() < count && misses < MAX_MISSES {
         if !drawn.is_empty() {
             elements.cx.access.reader.interrupted(|| ());

@@ -141,7 +141,8 @@ pub(super) fn trim(
 ) -> CommandResult {
     let length = LargeList::of(cx, root).len()?;
     let kept = list::resolve(start, stop, length);
-    let (front, back) = (kept.start, length - kept.end);
+    let front = kept.start;
+    let back = length - kept.end;
     if front + back == 0 {
         cx.note_change(key, root.id, event);
         return Ok(());

@@ -57,7 +57,8 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
             return Err(NO_POSITION);
         }
         // Multiples of the spacing, so that the positions of popped items are used again.
-        let (first, last) = (first.div_ceil(SPACING), last / SPACING);
+        let first = first.div_ceil(SPACING);
+        let last = last / SPACING;
         for (item, number) in items.iter().zip(1..) {
             let place = if end == End::Left { first - number } else { last + number };
             self.elements.add(Part::Items, &position_suffix(place * SPACING), item)?;
@@ -101,7 +102,8 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
     /// Removes `items`, which are the outermost ones at an end.
     pub fn remove_outer(&mut self, end: End, items: &[Element]) -> CommandResult {
         let Some(inmost) = items.last() else { return Ok(()) };
-        let (inmost, (first, last)) = (position_of(inmost)?, self.ends()?);
+        let inmost = position_of(inmost)?;
+        let (first, last) = self.ends()?;
         items.iter().try_for_each(|item| self.elements.remove(Part::Items, item.suffix()))?;
         // The next command that needs the outermost item searches from there.
         self.elements.cache_ends(Some(match end {
@@ -112,7 +114,8 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
 
     /// Removes `left` items at the left end, and `right` items at the right end.
     pub fn trim(&mut self, left: usize, right: usize) -> CommandResult {
-        let (front, back) = (self.outer(End::Left, left)?, self.outer(End::Right, right)?);
+        let front = self.outer(End::Left, left)?;
+        let back = self.outer(End::Right, right)?;
         self.remove_outer(End::Left, &front)?;
         self.remove_outer(End::Right, &back)
     }
@@ -141,7 +144,8 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
         end: End,
         most: usize,
     ) -> Result<Vec<Element>, CommandError> {
-        let (mut found, mut walk) = (Vec::new(), self.elements.walk(Part::Items, &[], None, end));
+        let mut found = Vec::new();
+        let mut walk = self.elements.walk(Part::Items, &[], None, end);
         while found.len() < most
             && let Some(other) = walk.step(&mut self.elements)?
         {

@@ -39,7 +39,8 @@ impl Search {
         let length = list.len()? as usize;
         let mut walk =
             list.walk(Part::Items, &[], None, self.from).expecting(self.compared.min(FIRST_READ));
-        let (mut found, mut skipped) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut skipped = 0;
         for distance in 0..self.compared.min(length) {
             let Some(item) = walk.step(list)? else { break };
             if item.value() != wanted {

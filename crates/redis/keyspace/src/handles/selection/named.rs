@@ -271,14 +271,16 @@ impl Selections<'_, '_, '_> {
             NamedElements::One(element) => element,
             NamedElements::Selected(elements) => return self.write_selection(key, elements, event),
         };
-        let (root, main_suffix) = (element.root, suffix(&element.key));
+        let root = element.root;
+        let main_suffix = suffix(&element.key);
         let old: Option<&[u8]> = element.old.as_ref().map(AsRef::as_ref);
         let new: Option<&[u8]> = element.content().map(AsRef::as_ref);
         let suffix_by_content = |content: Option<&[u8]>| {
             let content = C::BY_CONTENT.and(content);
             content.map(|content| [content, name(main_suffix)].concat())
         };
-        let (old_suffix, new_suffix) = (suffix_by_content(old), suffix_by_content(new));
+        let old_suffix = suffix_by_content(old);
+        let new_suffix = suffix_by_content(new);
         let difference = Difference::between(
             records::<C>(main_suffix, old, old_suffix.as_deref()),
             records::<C>(main_suffix, new, new_suffix.as_deref()),

@@ -80,7 +80,8 @@ impl SortedSetAt<'_, '_, '_> {
             return Ok(Vec::new());
         }
         let to = self.cx.selections().select::<SortedSet>(target, Needed::Named(members))?;
-        let (mut moved, mut moved_places) = (Vec::new(), HashSet::new());
+        let mut moved = Vec::new();
+        let mut moved_places = HashSet::new();
         let places = from.value.find(members).into_iter().zip(to.value.find(members));
         for (member, (place, place_in_target)) in members.iter().zip(places) {
             let is_admitted = match presence {

@@ -78,7 +78,8 @@ pub(super) fn append(
     stream.append_within(block_size(cx), id, entry.fields);
     let state = stream.state();
     let piece = stream.into_last_piece().ok_or(MALFORMED)?;
-    let (first_id, value) = (piece.first_id, piece.into_element());
+    let first_id = piece.first_id;
+    let value = piece.into_element();
     let piece_key = ElementKey::Block(first_id).key_in(collection);
     Change::partial(cx, key, |it| it.add_entry(id, entry.fields)).write(cx, |cx| {
         // The root and the owner, which contains the key, may also be written.

@@ -30,8 +30,11 @@ pub struct Claim {
 impl Claim {
     /// Delivers entries that have been idle for `min_idle`.
     pub fn new(min_idle: i64, now: i64) -> Claim {
-        let (is_forced, is_delivery, last_id) = (false, true, StreamId::MIN);
-        let (keeps_deleted, delivered_at) = (false, now);
+        let is_forced = false;
+        let is_delivery = true;
+        let last_id = StreamId::MIN;
+        let keeps_deleted = false;
+        let delivered_at = now;
         Claim {
             min_idle,
             is_forced,
@@ -79,7 +82,9 @@ impl GroupAt<'_, '_, '_> {
         let mut claimant = Claimant::open(self, consumer, Needed::PendingRange(self.name, &range))?;
         let candidates = claimant.group.pending.range(from..).map(|(id, _)| *id);
         let candidates: Vec<StreamId> = candidates.take(attempts + 1).collect();
-        let (mut next, mut claimed, mut gone) = (StreamId::MIN, 0, Vec::new());
+        let mut next = StreamId::MIN;
+        let mut claimed = 0;
+        let mut gone = Vec::new();
         for (attempt, id) in candidates.into_iter().enumerate() {
             if attempt == attempts || claimed + gone.len() == count {
                 next = id;
@@ -129,7 +134,8 @@ impl Claimant {
         let mut found = at.cx.stream(at.key).open()?.ok_or_else(missing)?;
         found.load(at.cx, Needed::Consumer(at.name, name))?;
         found.load(at.cx, pending)?;
-        let (mut others, now) = (found.take_groups()?, at.cx.beginning().time);
+        let mut others = found.take_groups()?;
+        let now = at.cx.beginning().time;
         let mut group = others.remove(at.name).ok_or_else(missing)?;
         let (consumer, event) = enter(&mut group, name, now);
         let is_changed = event.is_some() | note_seen(&mut group, consumer, now);
@@ -143,7 +149,9 @@ impl Claimant {
         claim: &Claim,
         take: impl FnOnce(&Entry<'_>, &Claim),
     ) -> Attempt {
-        let (group, consumer, delivered_at) = (&mut self.group, self.consumer, claim.delivered_at);
+        let group = &mut self.group;
+        let consumer = self.consumer;
+        let delivered_at = claim.delivered_at;
         let Some(entry) = self.found.value.entry(id) else {
             if claim.keeps_deleted {
                 let deliveries = claim.deliveries.unwrap_or(1);

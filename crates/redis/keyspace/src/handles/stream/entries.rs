@@ -68,7 +68,8 @@ impl OpenStream {
         {
             return Ok(());
         }
-        let (start, mut first) = (cached.and_then(StreamId::next).unwrap_or_default(), None);
+        let start = cached.and_then(StreamId::next).unwrap_or_default();
+        let mut first = None;
         self.each_piece(cx, (start, End::Left), 1, |stream, piece| {
             if piece.count() > 0 {
                 first = Some(piece.first_id);

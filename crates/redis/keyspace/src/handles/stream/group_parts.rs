@@ -99,7 +99,8 @@ impl OpenStream {
         group: &[u8],
         range: &PendingRange<'_>,
     ) -> CommandResult {
-        let (mut missing, mut from) = (range.count, range.from);
+        let mut missing = range.count;
+        let mut from = range.from;
         if let Some(consumer) = range.consumer {
             self.load_consumer(cx, group, consumer)?;
             // The search ends at the last entry of the consumer.
@@ -213,7 +214,8 @@ impl OpenStream {
         let (from, to) = list.entry_keys(StreamId::MIN, StreamId::MAX);
         let mut walk = elements.walk(Part::Stream, &from, Some(&to), End::Left);
         // In the order of deliveries.
-        let (mut oldest, mut all) = (BTreeSet::new(), Vec::new());
+        let mut oldest = BTreeSet::new();
+        let mut all = Vec::new();
         while let Some(element) = walk.next(&mut elements)? {
             let Some(ElementKey::Pending(_, id)) = ElementKey::parse(element.suffix()) else {
                 return Err(MALFORMED);

@@ -63,7 +63,8 @@ impl Large {
     }
 
     fn difference<'e>(&'e self, new: &'e [LoadedElement<'_>]) -> Difference<'e> {
-        let (old, new) = (self.loaded.iter(), new.iter());
+        let old = self.loaded.iter();
+        let new = new.iter();
         let old = old.map(|(suffix, value)| ((Part::Stream, &suffix[..]), &value[..]));
         let new = new.map(|(suffix, value)| ((Part::Stream, &suffix[..]), &value[..]));
         Difference::between(old, new)

@@ -191,8 +191,8 @@ pub(super) fn count_messages(
     let Some((collection, epoch, oldest)) = stored_messages(stream, now) else { return Ok(()) };
     let messages = count(cx, collection, &Sent::current(epoch, oldest))?;
     cx.work().expect_elements(messages as u64)?;
-    let (mut tracked, mut rest) =
-        (Tracked { producers: 0, messages }, Sent::of_all_producers(epoch));
+    let mut tracked = Tracked { producers: 0, messages };
+    let mut rest = Sent::of_all_producers(epoch);
     let mut seen = 0;
     while seen < messages
         && let Some(suffix) = first_suffixes(cx, collection, &rest, 1)?.pop()
@@ -222,8 +222,8 @@ fn first_suffixes(
     most: usize,
 ) -> Result<Vec<Vec<u8>>, CommandError> {
     let mut elements = Elements::of_stream(cx, collection);
-    let (mut walk, mut found) =
-        (elements.walk(Part::Stream, from, Some(to), End::Left), Vec::new());
+    let mut walk = elements.walk(Part::Stream, from, Some(to), End::Left);
+    let mut found = Vec::new();
     while found.len() < most
         && let Some(element) = walk.next(&mut elements)?
     {

@@ -63,14 +63,17 @@ impl GroupReader<'_> {
         mut take: impl FnMut(&[u8], Wanted, &[Delivered<'_>]),
     ) -> Result<Option<i64>, CommandError> {
         let DistinctKeys { keys, places } = DistinctKeys::of(keys);
-        let (mut streams, mut reads) = (Vec::new(), Vec::new());
+        let mut streams = Vec::new();
+        let mut reads = Vec::new();
         for (place, wanted) in places.into_iter().zip(wanted) {
             if place == streams.len() {
                 streams.push(hold(cx, keys[place], (self.group, self.consumer))?);
             }
             reads.push((place, wanted?));
         }
-        let (now, count, mut pause) = (cx.beginning().time, self.count, self.min_idle);
+        let now = cx.beginning().time;
+        let count = self.count;
+        let mut pause = self.min_idle;
         for (place, wanted) in reads {
             let Held { key, found, groups, is_changed, event } = &mut streams[place];
             found.load_wanted(cx, groups, (self.group, self.consumer), wanted, count)?;
@@ -82,7 +85,8 @@ impl GroupReader<'_> {
             let Some(group) = groups.get_mut(self.group) else { continue };
             let (consumer, creation) = enter(group, self.consumer, now);
             *event = event.or(creation);
-            let (stream, delivered) = (&found.value, Vec::new());
+            let stream = &found.value;
+            let delivered = Vec::new();
             let mut read =
                 Read { stream, group, consumer, now, count, delivered, is_changed: false };
             if let Some(min_idle) = min_idle {
@@ -190,7 +194,8 @@ impl Read<'_> {
     /// Delivers entries that are pending for any consumer, and were delivered at least `min_idle`
     /// ago. Those with the oldest delivery are first.
     fn claim(&mut self, min_idle: i64) {
-        let (pending, now) = (self.group.pending.iter(), self.now);
+        let pending = self.group.pending.iter();
+        let now = self.now;
         let idle = pending.filter(|(_, pending)| is_idle(pending.delivered_at, min_idle, now));
         let mut idle: Vec<_> = idle.map(|(id, pending)| (pending.delivered_at, *id)).collect();
         idle.sort_unstable();
@@ -213,14 +218,16 @@ impl Read<'_> {
     /// Delivers entries that no consumer has.
     fn deliver_new(&mut self, delivery: Delivery) {
         let Some(from) = self.group.last_id.next() else { return };
-        let (stream, mut extent) = (self.stream, None);
+        let stream = self.stream;
+        let mut extent = None;
         for entry in stream.range(from, StreamId::MAX).take(self.count - self.delivered.len()) {
             let id = entry.id;
             if !planted::stream_entry_is_repeated() {
                 extent.get_or_insert_with(|| Extent::of(stream)).advance(self.group, id);
             }
             if delivery == Delivery::UntilAcknowledged && !planted::pending_entry_is_lost() {
-                let (consumer, delivered_at) = (self.consumer, self.now);
+                let consumer = self.consumer;
+                let delivered_at = self.now;
                 self.group.pending.insert(id, Pending { consumer, delivered_at, deliveries: 1 });
                 self.group.consumers[consumer].active_at = Some(self.now);
             }

@@ -29,7 +29,8 @@ impl GroupAt<'_, '_, '_> {
         &mut self,
         release: impl FnOnce() -> Result<Release, CommandError>,
     ) -> Result<Vec<StreamId>, CommandError> {
-        let (key, name) = (self.key, self.name);
+        let key = self.key;
+        let name = self.name;
         let mut found = self.cx.stream(key).open()?.ok_or_else(|| no_group(key, name))?;
         let release = release();
         let ids = release.as_ref().map_or(&[][..], |release| &release.ids);

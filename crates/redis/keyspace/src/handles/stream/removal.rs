@@ -27,7 +27,8 @@ impl StreamAt<'_, '_, '_> {
         let ids = ids()?;
         load(self.cx, &mut found, policy, &ids)?;
         let mut groups = found.groups()?;
-        let (mut removed, mut released) = (0, 0);
+        let mut removed = 0;
+        let mut released = 0;
         let remove = |id: StreamId| {
             let Some(references) = policy.release(&mut groups, id) else {
                 return Removal::Referenced;
@@ -66,7 +67,8 @@ impl GroupAt<'_, '_, '_> {
         load(self.cx, &mut found, policy, &ids)?;
         found.load(self.cx, Needed::Pending(self.name, &ids))?;
         let mut groups = found.groups()?;
-        let (mut acknowledged, mut removed) = (0, 0);
+        let mut acknowledged = 0;
+        let mut removed = 0;
         let remove = |id: StreamId| {
             if groups.get_mut(self.name).and_then(|group| group.pending.remove(&id)).is_none() {
                 return Removal::NotFound;

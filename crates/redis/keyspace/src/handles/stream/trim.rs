@@ -107,7 +107,8 @@ impl OpenStream {
     /// many, so only the keys of the removed ones stay in memory.
     fn trim_stored(&mut self, cx: &mut Context<'_, '_>, trimming: &mut Trimming) -> CommandResult {
         // The description of the change needs only the number of the removed entries.
-        let (unchanged, mut has_block) = (self.unchanged.take(), false);
+        let unchanged = self.unchanged.take();
+        let mut has_block = false;
         let start = (StreamId::MIN, End::Left);
         let outcome = self.each_piece(cx, start, 2 * PIECES_OF_BLOCK, |stream, piece| {
             if has_block && piece.begins_block() && !stream.value.trim_whole_block(trimming) {

@@ -94,8 +94,8 @@ impl<N: Sink> Tree<N> {
         text: &mut &[u8],
     ) -> Result<Leaves, N::Error> {
         let quoted = scan::string_length(text).and_then(|length| text.split_off(..length));
-        let (inner, mut leaves) =
-            (scan::without_quotes(quoted.ok_or(Malformed)?)?, Leaves::default());
+        let inner = scan::without_quotes(quoted.ok_or(Malformed)?)?;
+        let mut leaves = Leaves::default();
         for piece in inner.chunks(PIECE) {
             self.push(Kind::String, &mut leaves, Entry::leaf(string.next_key, piece))?;
             string.next_key += 1;
@@ -110,8 +110,11 @@ impl<N: Sink> Tree<N> {
         text: &mut &[u8],
         depth: usize,
     ) -> Result<Leaves, N::Error> {
-        let (mut leaves, mut names, mut entry) = (Leaves::default(), Vec::new(), Vec::new());
-        let (kind, mut rest) = (container.kind, &text[1..]);
+        let mut leaves = Leaves::default();
+        let mut names = Vec::new();
+        let mut entry = Vec::new();
+        let kind = container.kind;
+        let mut rest = &text[1..];
         while *rest.first().ok_or(Malformed)? != kind.delimiters()[1] {
             let mut key = 1;
             entry.clear();
@@ -144,8 +147,9 @@ impl<N: Sink> Tree<N> {
 
     /// `names` must be sorted.
     pub(super) fn build_index(&mut self, names: &[Indexed<'_>]) -> Result<NodeNumber, N::Error> {
-        let (top, mut leaves, mut keys) =
-            (self.allocate(Kind::Names)?, Leaves::default(), Vec::new());
+        let top = self.allocate(Kind::Names)?;
+        let mut leaves = Leaves::default();
+        let mut keys = Vec::new();
         for group in names.chunk_by(|one, other| one.0 == other.0) {
             keys.clear();
             group.iter().for_each(|(.., key)| write_number(&mut keys, *key));

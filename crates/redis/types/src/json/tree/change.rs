@@ -70,7 +70,8 @@ impl<N: Source + Sink> Tree<N> {
         name: &[u8],
         value: &[u8],
     ) -> Result<(), N::Error> {
-        let (key, entry) = (object.next_key, self.entry(name, value)?);
+        let key = object.next_key;
+        let entry = self.entry(name, value)?;
         (object.length, object.next_key) = (object.length + 1, key + 1);
         self.splice(object, Splice { key, remove: 0, insert: &[Entry::leaf(key, &entry)] })?;
         self.change_index(object, name, |keys| keys.push(key))?;
@@ -117,7 +118,8 @@ impl<N: Source + Sink> Tree<N> {
     ) -> Result<(), N::Error> {
         let Some(index) = object.names else { return Ok(()) };
         let key = hash(name);
-        let (mut keys, mut text) = (self.keys_with_hash(index, key)?, Vec::new());
+        let mut keys = self.keys_with_hash(index, key)?;
+        let mut text = Vec::new();
         let remove = keys.len().min(1);
         change(&mut keys);
         keys.iter().for_each(|key| write_number(&mut text, *key));

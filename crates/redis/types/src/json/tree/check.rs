@@ -23,7 +23,8 @@ impl Gathered {
 impl Tree<Cursor<'_>> {
     /// Returns the number of nodes.
     fn check(&mut self) -> Result<usize, Malformed> {
-        let (mut tops, mut reached) = (vec![NodeNumber::FIRST], BTreeSet::new());
+        let mut tops = vec![NodeNumber::FIRST];
+        let mut reached = BTreeSet::new();
         while let Some(top) = tops.pop() {
             self.each_node(top, &mut |tree, node| {
                 require(reached.insert(node.number) && node.number.0 >> 1 < tree.totals.created)?;
@@ -47,7 +48,8 @@ impl Tree<Cursor<'_>> {
     }
 
     fn check_entries(&mut self, container: &Container) -> Result<(), Malformed> {
-        let (mut length, mut string) = (0, Vec::new());
+        let mut length = 0;
+        let mut string = Vec::new();
         self.each_node(container.top, &mut |tree, node| {
             for entry in node.entries()?.iter().filter(|_| node.height == 0) {
                 length += u64::from(node.kind.has_values());

@@ -112,7 +112,8 @@ impl<'t, N: Source + Sink> Difference<'_, '_, 't, N> {
         excerpt: &Excerpt,
         texts: Texts<'t>,
     ) -> Result<(), N::Error> {
-        let (old, new) = (scan::children(texts.0)?, scan::children(texts.1)?);
+        let old = scan::children(texts.0)?;
+        let new = scan::children(texts.1)?;
         let (changes, count) = compare_items(&old, &new);
         // `JSON.DEL` of the last child of the root would remove the key on a replica.
         if old.len() as u64 == array.length && (new.is_empty() || are_many(count, texts.1)) {
@@ -151,9 +152,12 @@ impl<'t, N: Source + Sink> Difference<'_, '_, 't, N> {
         excerpt: &Excerpt,
         texts: Texts<'t>,
     ) -> Result<(), N::Error> {
-        let (old, new) = (members(texts.0)?, members(texts.1)?);
+        let old = members(texts.0)?;
+        let new = members(texts.1)?;
         // Members keep their order, and new ones follow.
-        let (mut added, mut changed, mut removed) = (&new[..], Vec::new(), BTreeSet::new());
+        let mut added = &new[..];
+        let mut changed = Vec::new();
+        let mut removed = BTreeSet::new();
         for &(name, before) in &old {
             match added.split_first() {
                 Some((&(other, after), rest)) if other == name => {
@@ -238,9 +242,12 @@ fn members(text: &[u8]) -> Result<Vec<Member<'_>>, Malformed> {
 /// The changes, and the number of items that they affect. That is minimal if a command has only
 /// inserted, only removed or only changed items.
 fn compare_items<'t>(mut old: &[&'t [u8]], new: &[&'t [u8]]) -> (Vec<ItemChange<'t>>, usize) {
-    let (mut changes, mut total, mut next) = (Vec::new(), 0, 0);
+    let mut changes = Vec::new();
+    let mut total = 0;
+    let mut next = 0;
     while !old.is_empty() || next < new.len() {
-        let (left, differs) = (new.len() - next, old.first() != new.get(next));
+        let left = new.len() - next;
+        let differs = old.first() != new.get(next);
         total += usize::from(differs);
         if differs && old.len() > left {
             match changes.last_mut() {

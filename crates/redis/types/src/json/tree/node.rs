@@ -163,10 +163,13 @@ impl<'b> Node<'b> {
         let parse = || {
             let (&[first, height], mut rest) = bytes.split_first_chunk()?;
             let kinds = [Kind::Array, Kind::Object, Kind::String, Kind::Names];
-            let (kind, mut container) = (*kinds.get(usize::from(first & !TOP))?, None);
+            let kind = *kinds.get(usize::from(first & !TOP))?;
+            let mut container = None;
             if first & TOP != 0 {
                 let mut next = || read_bounded(&mut rest);
-                let (length, next_key, names) = (next()?, next()?, next()?);
+                let length = next()?;
+                let next_key = next()?;
+                let names = next()?;
                 let names = (names > 0).then_some(NodeNumber(names));
                 container = Some(Container { top: number, kind, length, next_key, names });
             }
@@ -194,7 +197,8 @@ impl<'b> Node<'b> {
 
     pub fn entries(&self) -> Result<Vec<Entry<'b>>, Malformed> {
         let Node { kind, height, mut table, mut text, .. } = *self;
-        let (mut entries, mut key) = (Vec::with_capacity(table.len().min(256) + 1), 0_u64);
+        let mut entries = Vec::with_capacity(table.len().min(256) + 1);
+        let mut key = 0_u64;
         let mut next = |table: &mut &[u8]| {
             key = match (kind, height) {
                 (Kind::Array, 0) => 1,
@@ -251,7 +255,9 @@ pub(super) fn encode(
     container: Option<&Container>,
     entries: &[Entry<'_>],
 ) -> Vec<u8> {
-    let (mut table, mut previous, mut length) = (Vec::with_capacity(6 * entries.len()), 0, 0);
+    let mut table = Vec::with_capacity(6 * entries.len());
+    let mut previous = 0;
+    let mut length = 0;
     for entry in entries {
         match (kind, height) {
             (Kind::Array, 0) => {}
@@ -279,7 +285,8 @@ pub(super) fn take_reference<'t>(
     text: &mut &'t [u8],
 ) -> Result<Option<(&'t [u8], NodeNumber)>, Malformed> {
     let Some(at) = memchr::memchr(REFERENCE, text) else { return Ok(None) };
-    let (before, rest) = (&text[..at], &text[at + 1..]);
+    let before = &text[..at];
+    let rest = &text[at + 1..];
     let (digits, rest) = rest.split_at(rest.iter().take_while(|it| it.is_ascii_digit()).count());
     require((1..=15).contains(&digits.len()))?;
     *text = rest;

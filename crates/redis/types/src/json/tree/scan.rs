@@ -5,7 +5,8 @@ use super::Malformed;
 /// The length of the value or the member at the start of `text`. `None` unless a comma or a closing
 /// bracket follows it.
 pub(super) fn child_length(text: &[u8]) -> Option<usize> {
-    let (mut at, mut depth) = (0, 0_usize);
+    let mut at = 0;
+    let mut depth = 0_usize;
     loop {
         match text.get(at)? {
             b'"' => at += string_length(&text[at..])? - 1,
@@ -38,7 +39,8 @@ pub(super) fn split_name(text: &[u8]) -> Result<(&[u8], &[u8]), Malformed> {
 
 /// The items of an array, or the members of an object.
 pub(super) fn children(text: &[u8]) -> Result<Vec<&[u8]>, Malformed> {
-    let (mut rest, mut children) = (text.get(1..).ok_or(Malformed)?, Vec::new());
+    let mut rest = text.get(1..).ok_or(Malformed)?;
+    let mut children = Vec::new();
     while rest.len() > 1 {
         let length = child_length(rest).ok_or(Malformed)?;
         children.push(&rest[..length]);

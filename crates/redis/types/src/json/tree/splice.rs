@@ -96,7 +96,8 @@ impl<N: Sink> Tree<N> {
         entries: &[Entry<'_>],
         fill: Fill,
     ) -> Result<(), N::Error> {
-        let (kind, height) = (container.kind, if entries.is_empty() { 0 } else { height });
+        let kind = container.kind;
+        let height = if entries.is_empty() { 0 } else { height };
         if distribute(entries, kind.capacity(height), fill).nth(1).is_some() {
             let links = self.write_level((kind, height), None, entries, fill)?;
             return self.write_top(container, height + 1, &links, Fill::Even);
@@ -115,7 +116,8 @@ impl<N: Source + Sink> Tree<N> {
         container: &mut Container,
         splice: Splice<'_>,
     ) -> Result<Removed, N::Error> {
-        let (bytes, mut removed) = (self.nodes.read(container.top)?, Removed::default());
+        let bytes = self.nodes.read(container.top)?;
+        let mut removed = Removed::default();
         let top = Node::parse(container.top, &bytes)?;
         let (entries, fill) = self.spliced(&top, splice, &mut removed)?;
         if fill.is_some() || top.container != Some(*container) {

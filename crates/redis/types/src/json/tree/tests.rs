@@ -30,7 +30,8 @@ impl Sink for &mut Nodes {
 }
 
 fn check(nodes: &Nodes, totals: Totals) -> Result<(), &'static str> {
-    let (id, mut gathered) = (CollectionId::new(Slot::of(b"k"), 1), Gathered::new(totals));
+    let id = CollectionId::new(Slot::of(b"k"), 1);
+    let mut gathered = Gathered::new(totals);
     for (number, value) in nodes {
         gathered.add(ElementRef { key: &id.key(Part::Nodes, &number.suffix()), value });
     }
@@ -39,7 +40,8 @@ fn check(nodes: &Nodes, totals: Totals) -> Result<(), &'static str> {
 
 fn document(size: usize) -> Vec<u8> {
     let members: Vec<_> = (size..2 * size).map(|it| format!("\"m{it}\":{it}")).collect();
-    let (items, string) = ("12345678,".repeat(size), "abcdef\\n".repeat(size));
+    let items = "12345678,".repeat(size);
+    let string = "abcdef\\n".repeat(size);
     format!(r#"{{"a":[{items}0],"s":"{string}",{}}}"#, members.join(",")).into_bytes()
 }
 
@@ -59,14 +61,16 @@ fn each_missing_or_surplus_node_is_found() {
 
 #[test]
 fn malformed_nodes_cause_no_panic() {
-    let (mut valid, old, new) = (Nodes::new(), document(60), document(62));
-    let (totals, mut random) =
-        (Tree::build(&mut valid, &old).unwrap(), fastrand::Rng::with_seed(1));
+    let mut valid = Nodes::new();
+    let old = document(60);
+    let new = document(62);
+    let totals = Tree::build(&mut valid, &old).unwrap();
+    let mut random = fastrand::Rng::with_seed(1);
     for _ in 0..3000 {
         let mut nodes = valid.clone();
         let node = random.choice(nodes.values_mut()).unwrap();
-        let (reach, most) =
-            (if random.bool() { 12 } else { 500 }, if random.bool() { 12 } else { 255 });
+        let reach = if random.bool() { 12 } else { 500 };
+        let most = if random.bool() { 12 } else { 255 };
         let at = random.usize(..node.len().min(reach));
         node[at] = random.u8(..=most);
         let _ = check(&nodes, totals);
@@ -106,7 +110,8 @@ fn a_name_that_redis_may_read_differently_has_no_path() {
 
 #[test]
 fn names_with_the_same_hash_are_distinct() {
-    let (mut seen, mut nodes) = (BTreeMap::new(), Nodes::new());
+    let mut seen = BTreeMap::new();
+    let mut nodes = Nodes::new();
     let mut names = (0..100_000).map(|it| format!("\"n{it}\"").into_bytes());
     let (one, other) =
         names.find_map(|it| Some((seen.insert(node::hash(&it), it.clone())?, it))).unwrap();

@@ -426,7 +426,8 @@ impl<R: BufRead> RdbReader<R> {
 
     /// Reads a setting. Unknown ones have no effect on the keys.
     fn setting(&mut self) -> Result<(), RdbError> {
-        let (name, value) = (self.string()?, self.string()?);
+        let name = self.string()?;
+        let value = self.string()?;
         if name == b"repl-stream-db" {
             let number = std::str::from_utf8(&value).ok().and_then(|text| text.parse().ok());
             self.stream_database = number.unwrap_or(0);
@@ -446,7 +447,8 @@ impl<R: BufRead> RdbReader<R> {
                 Err(error) => Err(error),
             };
         }
-        let (offset, expected) = (self.input.offset(), self.input.checksum());
+        let offset = self.input.offset();
+        let expected = self.input.checksum();
         let checksum = u64::from_le_bytes(self.input.array()?);
         // Redis writes 0 with `rdbchecksum no`.
         let matches = checksum == expected || checksum == 0;

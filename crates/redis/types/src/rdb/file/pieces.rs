@@ -112,7 +112,8 @@ pub(super) fn pass_piece(
     left: &mut u64,
     size: Size,
 ) -> Result<u64, RdbError> {
-    let (start, mut count) = (input.offset(), 0);
+    let start = input.offset();
+    let mut count = 0;
     while count < *left {
         pass(element, input)?;
         count += 1;

@@ -63,7 +63,8 @@ impl<R: BufRead> RdbReader<R> {
         let Some(mut nodes) = nodes else {
             return Ok(Entry { key, value: Value::TooLong, expires_at });
         };
-        let (mut nodes_left, limits) = (count, (self.longest, self.memory));
+        let mut nodes_left = count;
+        let limits = (self.longest, self.memory);
         let parsed = self.next_entries(&mut nodes, &mut nodes_left)?.and_then(|first| {
             parse_kept(&mut self.input, limits, |it| stream::read_state(it, layout, first))
         });
@@ -72,7 +73,8 @@ impl<R: BufRead> RdbReader<R> {
             Err(why) => return Ok(Entry { key, value: why.into(), expires_at }),
         };
         let first = Some(std::mem::take(&mut counters.entries));
-        let (groups, producers) = (std::mem::take(&mut counters.groups), counters.producers.take());
+        let groups = std::mem::take(&mut counters.groups);
+        let producers = counters.producers.take();
         let value =
             Value::validated(Object::Stream(Stream { groups, producers, ..Stream::default() }));
         if !matches!(value, Value::Object(_)) {

@@ -24,7 +24,8 @@ pub enum Unsupported {
 
 impl Unsupported {
     pub(super) fn of_module(id: u64, first_number: Option<u64>) -> Unsupported {
-        let (name, version) = (module::name(id), module::version(id));
+        let name = module::name(id);
+        let version = module::version(id);
         match first_number {
             Some(count @ 1..) if name == SEARCH_INDEXES => {
                 Unsupported::SearchIndexes { count, version }

@@ -16,7 +16,8 @@ fn all(texts: &[&str]) -> Vec<Vec<u8>> {
 
 fn fields(pairs: &[(&str, &str)]) -> Object {
     let field = |(name, value): &(&str, &str)| {
-        let (name, value) = (bytes(name), bytes(value));
+        let name = bytes(name);
+        let value = bytes(value);
         Field { name, value, expires_at: None }
     };
     Object::Hash(pairs.iter().map(field).collect())
@@ -235,7 +236,8 @@ fn impossible_collections_are_refused() {
 /// The node of a stream, with entries that share the name of their field.
 fn node(name: &[u8], entries: u64) -> Vec<u8> {
     let mut node = listpack::empty();
-    let (count, value) = (entries as i64, Item::Text(b"v"));
+    let count = entries as i64;
+    let value = Item::Text(b"v");
     let names = [Item::Integer(count), Item::Integer(0), Item::Integer(1), Item::Text(name)];
     let entries = (0..count).flat_map(|number| {
         [Item::Integer(2), Item::Integer(0), Item::Integer(number), value, Item::Integer(4)]

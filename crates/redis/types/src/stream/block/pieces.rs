@@ -66,7 +66,8 @@ impl<'a> Block<'a> {
     pub fn of_element(first_id: StreamId, value: impl Into<Cow<'a, [u8]>>) -> Option<Block<'a>> {
         let mut items = value.into();
         let (pack, rest) = listpack::split(&items)?;
-        let (length, origin) = (pack.len(), Origin::decode(first_id, rest)?);
+        let length = pack.len();
+        let origin = Origin::decode(first_id, rest)?;
         match &mut items {
             Cow::Borrowed(items) => *items = &items[..length],
             Cow::Owned(items) => items.truncate(length),
@@ -113,7 +114,8 @@ impl<'a> Block<'a> {
     fn sections(&self) -> (&[u8], &[u8]) {
         let mut items = Items::of(&self.items);
         items.pass(2);
-        let (names, entries) = (items.position(), self.entries().rest.position());
+        let names = items.position();
+        let entries = self.entries().rest.position();
         let section = |range| self.items.get(range).unwrap_or_default();
         (section(names..entries), section(entries..self.items.len() - 1))
     }
@@ -174,7 +176,9 @@ impl<'a> Block<'a> {
         // After `XSETID`, later ids may be used again, so they must not become keys.
         let last_live = self.live_entries().last().map(|entry| entry.id);
         let mut piece = self.empty_piece(self.first_id, self.origin);
-        let (mut entries, mut key, mut length) = (self.entries(), None, 0);
+        let mut entries = self.entries();
+        let mut key = None;
+        let mut length = 0;
         while let Some(entry) = entries.next() {
             let bytes = &self.items[entry.position..entries.rest.position()];
             length += bytes.len();

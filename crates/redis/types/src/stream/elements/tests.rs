@@ -225,12 +225,14 @@ fn removed_blocks_need_not_stay_loaded() {
 fn a_block_in_one_element_is_split_at_its_first_deletion() {
     let mut whole = stream();
     let mut part = state(&scatter(&whole));
-    let (suffix, mut value) = (ElementKey::Block(id(1)).suffix(), whole.blocks[0].items().to_vec());
+    let suffix = ElementKey::Block(id(1)).suffix();
+    let mut value = whole.blocks[0].items().to_vec();
     assert!(is_valid_element(&suffix, &value));
     part.insert(&suffix, &mut value).unwrap();
     assert_eq!(part.loaded_elements().unwrap().len(), 1 + 1);
     assert!(part.delete(id(50)) && whole.delete(id(50)));
-    let (written, expected) = (part.loaded_elements().unwrap(), scatter(&whole));
+    let written = part.loaded_elements().unwrap();
+    let expected = scatter(&whole);
     assert_eq!(written.len(), 1 + 3);
     assert!(written.iter().all(|(suffix, value)| expected[suffix] == **value));
 }

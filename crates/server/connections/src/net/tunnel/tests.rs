@@ -11,7 +11,8 @@ fn carry(from: &Link, to: &Arc<Link>) -> Received {
 
 /// The links of a follower and a leader, and both ends of a tunnel.
 fn connected() -> (Arc<Link>, Arc<Link>, Tunnel, Tunnel) {
-    let (follower, leader) = (Arc::<Link>::default(), Arc::<Link>::default());
+    let follower = Arc::<Link>::default();
+    let leader = Arc::<Link>::default();
     let near = follower.open(OWNER, b"session").unwrap();
     let (far, session) = carry(&follower, &leader).opened.pop().unwrap();
     assert_eq!(session, b"session");

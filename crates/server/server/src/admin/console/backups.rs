@@ -44,7 +44,8 @@ pub async fn show(
     let Some(destination) = server.backups.destination.get() else { return Ok(Json(Value::Null)) };
     let mut listing = console.backups.lock();
     if clock::monotonic() >= listing.due {
-        let (console, destination) = (Arc::clone(&console), Arc::clone(destination));
+        let console = Arc::clone(&console);
+        let destination = Arc::clone(destination);
         // Not a task of this runtime: its end would wait for the storage.
         let thread = std::thread::Builder::new().name("aryavarth-listing".to_owned());
         match thread.spawn(move || list(&console, &destination)) {
@@ -65,7 +66,8 @@ pub async fn show(
 }
 
 fn list(console: &Console, destination: &Destination) {
-    let (began, time) = (clock::monotonic(), clock::unix_millis());
+    let began = clock::monotonic();
+    let time = clock::unix_millis();
     let found = destination.histories().map(|(own, all)| {
         let histories = all.iter().rev().take(MAX_HISTORIES).map(describe).collect::<Value>();
         json!({ "time": time, "own": own, "count": all.len(), "histories": histories })

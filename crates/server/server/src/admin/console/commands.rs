@@ -64,7 +64,8 @@ pub async fn run(
 /// The commands, and whether any of them writes.
 fn parse_commands(commands: &serde_json::Value) -> Result<(Vec<Words>, Effect), Refusal> {
     let commands = commands.as_array().filter(|commands| commands.len() <= MAX_COMMANDS);
-    let (mut parsed, mut effect) = (Vec::new(), Effect::Reads);
+    let mut parsed = Vec::new();
+    let mut effect = Effect::Reads;
     for command in commands.ok_or_else(Refusal::malformed)? {
         let words = command.as_array().ok_or_else(Refusal::malformed)?;
         let words = words.iter().map(json::to_bytes).collect::<Result<Words, Refusal>>()?;
@@ -84,7 +85,8 @@ async fn scan_at(
 ) -> Result<Value, Refusal> {
     let cluster = server.cluster.as_deref().filter(|_| server.data.is_sharded());
     let cluster = cluster.ok_or_else(Refusal::malformed)?;
-    let (user, request) = (login.last_seen().name().into(), Command::from_iter(scan).packed());
+    let user = login.last_seen().name().into();
+    let request = Command::from_iter(scan).packed();
     let read = read_at_node(Arc::clone(server), node, (user, database), request);
     let read = async move { tokio::time::timeout(connection::TIMEOUT, read).await.ok().flatten() };
     let silent = || Refusal::unavailable(format!("Node {node} does not answer."));

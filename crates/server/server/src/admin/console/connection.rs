@@ -65,8 +65,10 @@ async fn receive(
     count: usize,
     effect: Effect,
 ) -> Result<Vec<Value>, Refusal> {
-    let (mut decoder, mut replies) = (ReplyDecoder::default(), Vec::with_capacity(count));
-    let (mut buffer, mut total) = (vec![0; 16 << 10], 0);
+    let mut decoder = ReplyDecoder::default();
+    let mut replies = Vec::with_capacity(count);
+    let mut buffer = vec![0; 16 << 10];
+    let mut total = 0;
     while replies.len() < count {
         let length = reader.read(&mut buffer).await.unwrap_or(0);
         if length == 0 {
@@ -92,7 +94,8 @@ async fn receive(
 }
 
 pub fn too_long(effect: Effect) -> Refusal {
-    let (most, outcome) = (MAX_REPLIES >> 20, outcome(effect));
+    let most = MAX_REPLIES >> 20;
+    let outcome = outcome(effect);
     let reason = format!("The reply exceeds {most} MiB. Use a client.{outcome}");
     Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, reason)
 }

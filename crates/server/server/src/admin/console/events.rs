@@ -72,7 +72,8 @@ struct Found {
 
 impl Found {
     fn add(&mut self, tone: &str, text: String) {
-        let (time, tone) = (self.time, tone.to_owned());
+        let time = self.time;
+        let tone = tone.to_owned();
         self.events.push(Event { time, tone, text, shards: BTreeSet::new() });
     }
 
@@ -154,7 +155,9 @@ impl Watch {
 
 fn compare_nodes(old: &Topology, new: &Topology, found: &mut Found) {
     for node in new.nodes() {
-        let (id, address, state) = (node.id, &node.client, node.state);
+        let id = node.id;
+        let address = &node.client;
+        let state = node.state;
         match old.node(id) {
             None => found.add(INFO, format!("node {id} ({address}) joined the cluster")),
             Some(it) if it.state != state => found.add(INFO, format!("node {id} is now {state}")),
@@ -225,7 +228,8 @@ fn compare_outages(mode: Mode, old: &ClusterView, new: &ClusterView, found: &mut
 
 /// The other problems of nodes, such as a slow disk or a wrong clock.
 fn compare_problems(old: &Summary, new: &Summary, found: &mut Found) {
-    let (old, new) = (problems_of_nodes(old), problems_of_nodes(new));
+    let old = problems_of_nodes(old);
+    let new = problems_of_nodes(new);
     for (_, what) in new.iter().filter(|(kind, _)| !old.contains_key(*kind)) {
         found.add(WARN, (*what).to_owned());
     }
@@ -303,7 +307,8 @@ mod tests {
 
     #[test]
     fn a_full_disk_is_reported_when_it_begins_and_when_it_ends() {
-        let (mut watch, mut found) = (Watch::default(), Found { time: 0, events: Vec::new() });
+        let mut watch = Watch::default();
+        let mut found = Found { time: 0, events: Vec::new() };
         let full = || Some(Trouble::DiskFull(String::new()));
         for trouble in [None, full(), full(), None, None] {
             watch.note_trouble("node 2", trouble, &mut found);
@@ -313,7 +318,8 @@ mod tests {
 
     #[test]
     fn only_changes_of_leaders_and_problems_are_events() {
-        let (mut watch, mut found) = (Watch::default(), Found { time: 0, events: Vec::new() });
+        let mut watch = Watch::default();
+        let mut found = Found { time: 0, events: Vec::new() };
         let slow = |millis| format!("node 1 (a:1): disk slow, a sync takes {millis} ms");
         for (leader, millis) in [(Some(1), None), (None, Some(300)), (Some(2), Some(450))] {
             let problems = millis.map(|millis| Problem { what: slow(millis), action: None });
@@ -332,7 +338,8 @@ mod tests {
     #[test]
     fn reports_of_several_nodes_are_one_event_and_a_repetition_is_another() {
         let event = |node, time, text: &str, shards: &[u16]| {
-            let (tone, shards) = (INFO.to_owned(), shards.iter().copied().collect());
+            let tone = INFO.to_owned();
+            let shards = shards.iter().copied().collect();
             (Some(node), Event { time, tone, text: text.to_owned(), shards })
         };
         let events = [

@@ -191,7 +191,8 @@ impl Totals {
 fn quantile(counts: &[u64; BUCKETS], share: f64) -> Option<f64> {
     let mut rank = counts.iter().sum::<u64>() as f64 * share;
     for (bucket, count) in counts.iter().enumerate().filter(|(_, count)| **count > 0) {
-        let (lowest, count) = ((1u64 << bucket) as f64 / 2.0, *count as f64);
+        let lowest = (1u64 << bucket) as f64 / 2.0;
+        let count = *count as f64;
         if rank <= count {
             return Some(lowest + lowest * rank / count);
         }

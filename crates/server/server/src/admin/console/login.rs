@@ -42,8 +42,8 @@ pub async fn log_in(
     body: Body,
 ) -> Answer {
     let request = json::parse(&json::read(body, MAX_BODY).await?)?;
-    let (user, password) =
-        (json::to_bytes(&request["user"])?, json::to_bytes(&request["password"])?);
+    let user = json::to_bytes(&request["user"])?;
+    let password = json::to_bytes(&request["password"])?;
     let server = console.server()?;
     admit_logins(&server.config)?;
     // A real `AUTH`, so that failures are delayed and appear in `ACL LOG` as those of any client.

@@ -63,7 +63,8 @@ pub async fn run(
         .ok_or_else(|| invalid("Unknown command. COMMAND LIST shows all names."))?;
     let effect = effect(spec, &words).map_err(Refusal::forbidden)?;
     access.check(effect)?;
-    let (login, command) = (Some((login, database)), Command::from_iter(&words));
+    let login = Some((login, database));
+    let command = Command::from_iter(&words);
     let replies = connection::exchange(&server, &browser, login, &[command], effect).await?;
     // A search asks all shards.
     let is_of_node = spec.is_about_all_keys && !spec.categories.intersects(Categories::SEARCH);

@@ -82,10 +82,13 @@ mod tests {
 
     #[test]
     fn a_copy_follows_the_last_hour_without_repeating_anything() {
-        let (mut own, mut copy) = (Series::default(), Series::default());
+        let mut own = Series::default();
+        let mut copy = Series::default();
         for second in 0..1000_u32 {
             own.add_point(vec![Some(second.into()), None]);
-            let (time, tone, text) = (u64::from(second) * 1000, String::new(), String::new());
+            let time = u64::from(second) * 1000;
+            let tone = String::new();
+            let text = String::new();
             own.add_events([Event { time, tone, text, shards: BTreeSet::from([7]) }]);
             if second % 111 == 0 {
                 copy.extend(&own.encode(copy.end())).unwrap();

@@ -108,7 +108,8 @@ fn of_commands(page: &mut Page<'_>, fields: &[(&str, &str)]) -> fmt::Result {
         let mut family = page.describe(name, HELP, None, MetricType::Counter)?;
         for (field, line) in fields {
             let Some(command) = field.strip_prefix("cmdstat_") else { continue };
-            let (labels, value) = ([("cmd", command)], part_of(line, part) * factor);
+            let labels = [("cmd", command)];
+            let value = part_of(line, part) * factor;
             family.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(&value, None)?;
         }
     }

@@ -215,7 +215,8 @@ pub(in crate::command) fn init(
     if args.len() > 6 || !args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
-    let (mut shards, mut replicas) = (Sharding::DEFAULT, ReplicationFactor::Three);
+    let mut shards = Sharding::DEFAULT;
+    let mut replicas = ReplicationFactor::Three;
     for at in (2..args.len()).step_by(2) {
         if args.is(at, "SHARDS") {
             if !cx.server().data.is_sharded() {
@@ -249,7 +250,8 @@ pub(in crate::command) fn meet(
 ) -> CommandResult {
     cluster(cx)?;
     let invalid = || {
-        let (host, port) = (String::from_utf8_lossy(&args[2]), String::from_utf8_lossy(&args[3]));
+        let host = String::from_utf8_lossy(&args[2]);
+        let port = String::from_utf8_lossy(&args[3]);
         CommandError::new(format!("ERR Invalid node address specified: {host}:{port}"))
     };
     let host = std::str::from_utf8(&args[2]).map_err(|_| invalid())?;

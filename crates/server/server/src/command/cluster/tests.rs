@@ -40,7 +40,8 @@ fn fixed() -> ClusterView {
 }
 
 fn shown(protocol: Protocol, write: impl FnOnce(&RedisView<'_>, &mut Reply<'_>)) -> String {
-    let (view, mut bytes) = (fixed(), Vec::new());
+    let view = fixed();
+    let mut bytes = Vec::new();
     write(&view.for_clients().unwrap(), &mut Reply::new(&mut bytes, protocol));
     let name = |node| NodeName::of(ClusterId(7), NodeId(node)).to_string();
     let text = String::from_utf8(bytes).unwrap().replace("\r\n", " ");

@@ -196,7 +196,8 @@ fn load(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     let code = args[last].to_vec();
     let wanted = if last > 2 { IfExists::Replace } else { IfExists::Refuse };
     let library = Library::new(&code).map_err(CommandError::because)?;
-    let (name, origin) = (library.name().to_owned(), Origin::of(cx.session.sender()));
+    let name = library.name().to_owned();
+    let origin = Origin::of(cx.session.sender());
     let check_client = cx.data().work().client_check();
     let add = move |server: &Server, catalog: &mut Catalog| {
         check_client()?;
@@ -250,7 +251,9 @@ fn flush(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 
 /// `FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]`
 fn list(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (mut pattern, mut with_code, mut number) = (None, false, 2);
+    let mut pattern = None;
+    let mut with_code = false;
+    let mut number = 2;
     while number < args.len() {
         if !with_code && args.is(number, "WITHCODE") {
             with_code = true;
@@ -305,7 +308,8 @@ fn dump_all(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) 
 
 /// `FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]`
 fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (flushes, replaces) = (args.is(3, "FLUSH"), args.is(3, "REPLACE"));
+    let flushes = args.is(3, "FLUSH");
+    let replaces = args.is(3, "REPLACE");
     if args.len() > 4 {
         return Err(CommandError::wrong_subcommand("FUNCTION", &args[1]));
     }

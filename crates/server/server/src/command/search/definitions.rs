@@ -141,7 +141,8 @@ fn create(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
     cx.catalog()?;
     // Only a source may replace an index: a client may lack permission for the old one.
     let may_replace = cx.session.sender().is_trusted();
-    let (is_repeatable, kept) = (is_repeatable(cx), cx.server().search.find(&definition));
+    let is_repeatable = is_repeatable(cx);
+    let kept = cx.server().search.find(&definition);
     change(cx, reply, move |catalog| {
         match catalog.find_index(&definition.name) {
             Some(_) if !is_repeatable => return Err(INDEX_EXISTS),
@@ -163,7 +164,8 @@ fn check(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 
 /// `FT.ALTER index SCHEMA ADD field …`
 fn alter(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (name, is_repeatable) = (find(cx, &args[1], UNKNOWN)?.name.clone(), is_repeatable(cx));
+    let name = find(cx, &args[1], UNKNOWN)?.name.clone();
+    let is_repeatable = is_repeatable(cx);
     if args.is(2, "SKIPINITIALSCAN") {
         return Err(CommandError::text("ERR SKIPINITIALSCAN is not supported"));
     }
@@ -214,7 +216,8 @@ fn drop_index(
     }
     let permissions = Permissions::of(cx);
     permissions.check_change(&definition)?;
-    let (call, words) = (call_of(cx, &definition)?, OwnedRequest::of([&b"FT.DROPINDEX"[..], b""]));
+    let call = call_of(cx, &definition)?;
+    let words = OwnedRequest::of([&b"FT.DROPINDEX"[..], b""]);
     let search = SearchRequest { call, definition, words };
     if cx.mode == Mode::Transaction {
         let keys = search.names(cx.server(), &search.begin(cx.server())?)?;
@@ -270,8 +273,9 @@ fn add_alias(
         return Err(MISSING.error(b""));
     }
     Definition::check_name(&args[1]).map_err(command_error)?;
-    let (alias, name, may_move) =
-        (args[1].to_vec(), args[2].to_vec(), cx.spec.name != "ft.aliasadd");
+    let alias = args[1].to_vec();
+    let name = args[2].to_vec();
+    let may_move = cx.spec.name != "ft.aliasadd";
     change(cx, reply, move |catalog| {
         if catalog.indexes.contains_key(&alias) {
             return Err(CommandError::text("Alias conflicts with an existing index name"));
@@ -292,7 +296,8 @@ fn remove_alias(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     const MISSING: IfMissing = IfMissing::Text("Alias does not exist");
-    let (alias, is_repeatable) = (args[1].to_vec(), is_repeatable(cx));
+    let alias = args[1].to_vec();
+    let is_repeatable = is_repeatable(cx);
     if !(is_repeatable && cx.session.sender().is_trusted()) {
         find(cx, &alias, MISSING)?;
     }

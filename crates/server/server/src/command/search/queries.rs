@@ -98,7 +98,8 @@ fn query(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 fn cursor(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let index = find(cx, &args[2], IfMissing::NoSuchIndex)?;
     let id = parse_i64(&args[3]).ok_or(CommandError::text("Bad cursor ID"))? as u64;
-    let (name, reader) = ((index.scope(), id), cx.session.login().clone());
+    let name = (index.scope(), id);
+    let reader = cx.session.login().clone();
     if args.is(1, "DEL") && args.len() == 4 {
         return cx.offload_ok(reply, move |server| server.search.cursors.remove(name, &reader));
     }
@@ -130,7 +131,8 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 }
 
 fn describe(search: &SearchRequest, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
-    let (SearchRequest { definition, words, .. }, running) = (search, search.begin(server)?);
+    let SearchRequest { definition, words, .. } = search;
+    let running = search.begin(server)?;
     let add = |sum: Counts, part: &Value| match part.elements() {
         [Value::Integer(indexed), Value::Integer(failed)] => Ok(Counts {
             indexed: sum.indexed + *indexed as u64,
@@ -196,7 +198,8 @@ fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     let definition = Arc::new(Definition::of_entry(entry).map_err(command_error)?);
     ask(cx, (definition, args.from(3)), reply, move |search, server, reply| {
         let (words, shards) = search.words.args().split_at(count);
-        let (indexer, definition) = (&server.search, &search.definition);
+        let indexer = &server.search;
+        let definition = &search.definition;
         answer_for(&server.data, shards, |part, queues| {
             if words.is(0, "FT.SEARCH") || words.is(0, "FT.AGGREGATE") {
                 // The settings of the node that asks are among the words.

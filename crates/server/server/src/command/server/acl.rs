@@ -286,7 +286,8 @@ fn log(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
         }
     };
     let log = server.acl.log();
-    let (entries, now) = (log.entries(), UnixMillis(aryavarth_base::clock::unix_millis()));
+    let entries = log.entries();
+    let now = UnixMillis(aryavarth_base::clock::unix_millis());
     reply.array(entries.len().min(count));
     entries.take(count).for_each(|entry| write_entry(reply, entry, now));
     Ok(())

@@ -43,7 +43,8 @@ const OFF: CommandError = CommandError::text(
 fn changes(cx: &mut ServerContext<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> CommandResult {
     let start = start(&args[1])?;
     let mut query = Query { shard: ShardId(1), start, prefix: Vec::new(), count: COUNT };
-    let (mut until, mut shard) = (Some(clock::monotonic()), None);
+    let mut until = Some(clock::monotonic());
+    let mut shard = None;
     for at in (2..args.len()).step_by(2) {
         let value = args.get(at + 1).ok_or(CommandError::Syntax)?;
         match args[at].to_ascii_uppercase().as_slice() {

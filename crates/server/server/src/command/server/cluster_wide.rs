@@ -131,7 +131,8 @@ fn user_names(args: Args<'_>) -> Result<Vec<String>, CommandError> {
 /// Demands the permission for the local command, too. Otherwise rules that were written for Redis,
 /// such as `+@all -acl|setuser`, would allow more than they say.
 fn require(cx: &ServerContext<'_, '_>, local: [&str; 2]) -> CommandResult {
-    let (user, name) = (cx.session.user(), local.join("|"));
+    let user = cx.session.user();
+    let name = local.join("|");
     // By its original name, which `rename-command` does not change.
     match registry::all().find(|command| command.full_name == name) {
         Some(command) if user.permits(command, &local[..], cx.session.database()).is_ok() => Ok(()),

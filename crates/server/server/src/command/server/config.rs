@@ -77,7 +77,8 @@ const SUBCOMMANDS: &[Command] = &[
 
 /// `CONFIG GET parameter [parameter …]`
 fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut found = Vec::new();
+    let mut seen = BTreeSet::new();
     for word in args.iter().skip(2) {
         // A pattern is parsed once, not once for each name.
         let pattern = glob::Pattern::of_client(&word.to_ascii_lowercase())?;
@@ -114,7 +115,8 @@ pub(crate) fn set(
     }
     let pairs: Vec<(&[u8], &[u8])> = args.from(2).pairs().collect();
     let server = cx.server();
-    let (config, client) = (server.config.current(), cx.session.client().origin());
+    let config = server.config.current();
+    let client = cx.session.client().origin();
     pairs.iter().try_for_each(|pair| names::check_change(&config, client, *pair))?;
     stop_writes::check_change(server, &pairs)?;
     if server.replicated.is_some() {

@@ -136,7 +136,8 @@ impl Following {
                 Some(Reachability::Unreachable | Reachability::Lost) => "offline",
             };
             let address = view.client_address(node)?;
-            let (host, port) = (address.host().to_owned(), address.port());
+            let host = address.host().to_owned();
+            let port = address.port();
             Some(Follower { host, port, state, has_data: true, offset, silent_for })
         };
         all.followers = found.into_iter().filter_map(follower).collect();

@@ -197,8 +197,9 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         .skip(1)
         .map(|name| String::from_utf8_lossy(name).to_ascii_lowercase())
         .collect();
-    let (server, refused, awaited_keys) =
-        (cx.server(), cx.data().refusal(), cx.data().awaited_keys());
+    let server = cx.server();
+    let refused = cx.data().refusal();
+    let awaited_keys = cx.data().awaited_keys();
     let keys_awaited_by_groups = cx.data().keys_awaited_by_groups();
     let reads_records = SECTIONS.iter().any(|it| it.name == KEYSPACE && it.is_shown(&names))
         && (all_keys::samples_deadlines(&server.data) || server.data.exceeds_memory());
@@ -244,7 +245,8 @@ fn lolwut(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 fn automaton(rule: u64) -> String {
     const STEPS: usize = 16;
     const WIDTH: usize = 2 * STEPS - 1;
-    let (mut text, mut cells) = (String::new(), 1_u64 << (WIDTH / 2));
+    let mut text = String::new();
+    let mut cells = 1_u64 << (WIDTH / 2);
     for _ in 0..STEPS {
         let shown = |cell: usize| if (cells >> cell) & 1 == 1 { '*' } else { ' ' };
         let line: String = (0..WIDTH).rev().map(shown).collect();

@@ -155,7 +155,8 @@ fn back_up(
     if directory.len() > MAX_PATH {
         return Err(CommandError::text("ERR the path of the directory is too long"));
     }
-    let (directory, client) = (PathBuf::from(directory), cx.session.client().origin().clone());
+    let directory = PathBuf::from(directory);
+    let client = cx.session.client().origin().clone();
     let written = cx.data().propose_gathered();
     cx.offload_ok(reply, move |server| {
         let directory = names::target_of_copy(&server.config.current(), &client, &directory)?;

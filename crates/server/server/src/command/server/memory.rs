@@ -158,8 +158,8 @@ fn write_stats(server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
 /// `MEMORY DOCTOR`
 fn doctor(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
-    let (index, clients) =
-        (server.data.store_stats().index_bytes, server.data.memory().total() as u64);
+    let index = server.data.store_stats().index_bytes;
+    let clients = server.data.memory().total() as u64;
     // The operating system frees mapped memory when it needs some.
     let own = process::needed_memory();
     let machine = system::total_memory();

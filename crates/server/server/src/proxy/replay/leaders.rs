@@ -49,7 +49,8 @@ impl<'s> Leaders<'s> {
     /// # Errors
     /// The last refusal, if the duty ends or no leader accepts the command for a while.
     pub fn send_to_each(&self, command: &Command, database: Database) -> io::Result<()> {
-        let (mut done, mut deadline) = (Vec::new(), clock::monotonic() + TIMEOUT);
+        let mut done = Vec::new();
+        let mut deadline = clock::monotonic() + TIMEOUT;
         loop {
             let replies = self.ask_others(command, database, &done, Harm::Twice)?;
             if replies.is_empty() {
@@ -81,7 +82,8 @@ impl<'s> Leaders<'s> {
         done: &[ShardSlots],
         harm: Harm,
     ) -> io::Result<Vec<(Vec<ShardSlots>, Value)>> {
-        let (view, map) = (self.cluster.views.newest(), self.cluster.shards.slots().map());
+        let view = self.cluster.views.newest();
+        let map = self.cluster.shards.slots().map();
         let map = map.ok_or_else(|| io::Error::other("the shards are not known yet"))?;
         let mut by_leader: BTreeMap<_, Vec<ShardSlots>> = BTreeMap::new();
         for shard in ShardSlots::all(map).filter(|it| !done.contains(it)) {

@@ -46,7 +46,9 @@ struct Unit<'b> {
 
 impl Destination for Shards<'_> {
     fn send(&mut self, batch: &[u8], offsets: Vec<u64>) -> io::Result<()> {
-        let (mut units, mut outcome, mut offsets) = (Vec::new(), Ok(()), offsets.into_iter());
+        let mut units = Vec::new();
+        let mut outcome = Ok(());
+        let mut offsets = offsets.into_iter();
         Commands::each(batch, |words, packed| {
             if outcome.is_ok() {
                 outcome = self.add(&mut units, words, packed, offsets.next().unwrap_or(0));
@@ -80,7 +82,8 @@ impl<'s> Shards<'s> {
         packed: &'b [u8],
         offset: u64,
     ) -> io::Result<()> {
-        let (spec, database) = (self.server.acl.commands.of_request(words), self.database);
+        let spec = self.server.acl.commands.of_request(words);
+        let database = self.database;
         // The leaders trust this node, and cannot see that the command comes from a source.
         if let Some(Err(error)) = spec.map(|spec| spec.check_replayable()) {
             self.refused.push(Refused { offset, error });
@@ -94,7 +97,8 @@ impl<'s> Shards<'s> {
             for at in (1..words.len()).step_by(step) {
                 let part =
                     words.iter().skip(at).take(step).fold(cmd(name), |it, word| it.arg(word));
-                let (packed, slot) = (Cow::Owned(part.packed()), Slot::of(&words[at]));
+                let packed = Cow::Owned(part.packed());
+                let slot = Slot::of(&words[at]);
                 units.push(Unit { packed, database, slots: (slot, slot), offset });
             }
         };
@@ -134,7 +138,8 @@ impl<'s> Shards<'s> {
 
     /// Returns when all units are applied or refused.
     fn apply(&mut self, units: &mut Vec<Unit<'_>>) -> io::Result<()> {
-        let (mut deadline, mut most) = (clock::monotonic() + TIMEOUT, MAX_COMMANDS);
+        let mut deadline = clock::monotonic() + TIMEOUT;
+        let mut most = MAX_COMMANDS;
         while !units.is_empty() {
             let mut is_done = vec![false; units.len()];
             let parts = self.next_parts(units, most, &mut is_done);
@@ -178,8 +183,8 @@ impl<'s> Shards<'s> {
         is_done: &mut [bool],
     ) -> BTreeMap<(ShardId, Database), Vec<usize>> {
         let slots = self.leaders.cluster.shards.slots();
-        let (mut parts, mut bytes) =
-            (BTreeMap::<_, Vec<usize>>::new(), BTreeMap::<_, usize>::new());
+        let mut parts = BTreeMap::<_, Vec<usize>>::new();
+        let mut bytes = BTreeMap::<_, usize>::new();
         for (number, unit) in units.iter().enumerate() {
             let shard = slots.owner_of(unit.slots.0);
             if slots.owner_of(unit.slots.1) != shard {
@@ -190,7 +195,8 @@ impl<'s> Shards<'s> {
                 continue;
             }
             let key = (shard, unit.database);
-            let (part, bytes) = (parts.entry(key).or_default(), bytes.entry(key).or_default());
+            let part = parts.entry(key).or_default();
+            let bytes = bytes.entry(key).or_default();
             *bytes += unit.packed.len();
             if part.is_empty() || part.len() < most && *bytes <= MAX_BYTES {
                 part.push(number);

@@ -19,8 +19,10 @@ pub(crate) fn accept_link(
 ) -> Option<Messages> {
     replicated.leadership.term()?;
     let counted = Arc::clone(&replicated.links);
-    let (link, workers) = (Arc::<Link>::default(), workers.all().to_vec());
-    let (outgoing, timing) = (pipe::outgoing(Arc::clone(&link)), cluster.timing);
+    let link = Arc::<Link>::default();
+    let workers = workers.all().to_vec();
+    let outgoing = pipe::outgoing(Arc::clone(&link));
+    let timing = cluster.timing;
     tasks::begin(&cluster.runtime, async move {
         serve(&link, incoming, &workers, timing).await;
         wake(&workers, link.close());

@@ -104,7 +104,8 @@ impl Paused {
         drop(progress);
         let feed = &server.primary.feed;
         for replica in feed.lacking(feed.changed_until()) {
-            let (address, offset) = (replica.client.origin().peer(), replica.offset());
+            let address = replica.client.origin().peer();
+            let offset = replica.offset();
             tracing::warn!(replica = address, offset, "replica may lack the last writes");
         }
         feed.close();

@@ -90,7 +90,8 @@ fn send(
     to: &mut Pieces<'_>,
 ) -> io::Result<()> {
     let replicated = server.replicated.as_ref();
-    let (replica, term) = (client.origin().peer(), led_term(replicated));
+    let replica = client.origin().peer();
+    let term = led_term(replicated);
     let check_term = || match replicated.is_none() || term.is_some() && led_term(replicated) == term
     {
         true => Ok(()),

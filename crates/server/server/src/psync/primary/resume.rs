@@ -62,7 +62,8 @@ pub(super) fn resume(
 /// # Errors
 /// If this node cannot write as the leader now. The replica then asks again, with the same offset.
 fn join_stream(server: &Server) -> io::Result<()> {
-    let (data, feed) = (&*server.data, &server.primary.feed);
+    let data = &*server.data;
+    let feed = &server.primary.feed;
     let Some(stream) = data.change_stream().filter(|_| feed.may_join()) else {
         return Ok(());
     };

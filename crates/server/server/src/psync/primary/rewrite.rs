@@ -98,7 +98,8 @@ pub(crate) fn start(server: &Arc<Server>) -> CommandResult {
     status.began = clock::monotonic();
     drop(status);
     let mut thread = rewrites.thread.lock();
-    let (own, earlier) = (Arc::clone(server), thread.take());
+    let own = Arc::clone(server);
+    let earlier = thread.take();
     let started = std::thread::Builder::new().name("aryavarth-aof".to_owned()).spawn(move || {
         earlier.into_iter().for_each(|it| it.join().expect("the thread does not panic"));
         run(&own);
@@ -131,13 +132,15 @@ fn run(server: &Server) {
             return;
         }
     }
-    let (began, rewrites) = (clock::monotonic(), &server.primary.rewrites);
+    let began = clock::monotonic();
+    let rewrites = &server.primary.rewrites;
     let end = |status: &mut Status, outcome: Result<(), &io::Error>| {
         if let Err(error) = outcome {
             tracing::warn!(%error, "append-only files not written");
         }
         let seconds = Some(clock::monotonic().saturating_sub(began).as_secs());
-        let (has_failed, count) = (outcome.is_err(), status.count + 1);
+        let has_failed = outcome.is_err();
+        let count = status.count + 1;
         *status = Status { is_under_way: false, began, has_failed, count, seconds };
     };
     if !appends(server) {
@@ -184,7 +187,8 @@ fn rewrite_with_feed(server: &Server) -> io::Result<(Appended, u64)> {
         server.primary.feed.open_tap(server.replica.ledger.position());
         server.notifier.switch();
     })?;
-    let (later, appended_at) = (RefCell::new(later), Cell::new(clock::monotonic()));
+    let later = RefCell::new(later);
+    let appended_at = Cell::new(clock::monotonic());
     write_file(&config, dump, renewal.base(), || {
         if clock::monotonic().saturating_sub(appended_at.get()) >= APPEND_INTERVAL {
             append(server, &mut later.borrow_mut(), Duration::ZERO)?;
@@ -202,7 +206,8 @@ fn rewrite_with_feed(server: &Server) -> io::Result<(Appended, u64)> {
 /// Appends up to `length` more bytes. Returns why it has ended.
 fn follow(server: &Server, later: &mut Appended, length: u64) -> io::Error {
     let limit = later.length() + length;
-    let (mut synced, mut synced_at) = (0, clock::monotonic());
+    let mut synced = 0;
+    let mut synced_at = clock::monotonic();
     let mut step = || {
         append(server, later, TICK)?;
         check_running(&server.data)?;

@@ -31,7 +31,8 @@ pub(super) fn format(
     dump: &Dump,
     to: &mut Pieces<'_>,
 ) -> io::Result<Format> {
-    let (config, mut heartbeat) = (data.config().current(), Counter::new(to));
+    let config = data.config().current();
+    let mut heartbeat = Counter::new(to);
     let Survey { field_deadlines: count, module_values, producers } =
         dump.survey(|| heartbeat.beat())?;
     if module_values > 0 && !modules::are_accepted(&config, announced) {

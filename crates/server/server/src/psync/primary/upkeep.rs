@@ -35,14 +35,15 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<()> {
 fn run(server: &Server) {
     let now = clock::monotonic();
     let mut checks = Checks { last_check: now, last_ping: now, charged: 0 };
-    let (mut waits, mut timeout) = (Vec::new(), TICK);
+    let mut waits = Vec::new();
+    let mut timeout = TICK;
     while !server.data.shutdown().is_closing() {
         waits.extend(server.primary.feed.await_news(timeout));
         answer_waits(server, &mut waits);
         checks.run_if_due(server);
         store_messages(&server.data, &server.primary.feed);
-        let (has_more, now) =
-            (expired_keys::describe_some(&server.data, &server.notifier), clock::monotonic());
+        let has_more = expired_keys::describe_some(&server.data, &server.notifier);
+        let now = clock::monotonic();
         let pauses = waits.iter().map(|wait| match wait.offset {
             None => POLL_INTERVAL,
             Some(_) => wait.until.map_or(TICK, |until| until.saturating_sub(now)),
@@ -71,7 +72,8 @@ fn store_messages(data: &Data, feed: &Feed) {
 /// Answers the clients whose wait is over, and removes them.
 fn answer_waits(server: &Server, waits: &mut Vec<Wait>) {
     let is_complete = |batch: &BatchId| server.data.is_complete(*batch);
-    let (now, mut must_ask) = (clock::monotonic(), false);
+    let now = clock::monotonic();
+    let mut must_ask = false;
     waits.retain_mut(|wait| {
         let is_new = wait.offset.is_none() && wait.written.iter().all(is_complete);
         if is_new {
@@ -86,7 +88,8 @@ fn answer_waits(server: &Server, waits: &mut Vec<Wait>) {
             || wait.until.is_some_and(|until| now >= until)
             || server.data.shutdown().is_closing();
         if is_over {
-            let (client, reply) = (wait.client.id(), format!(":{}\r\n", count.unwrap_or(0)).into());
+            let client = wait.client.id();
+            let reply = format!(":{}\r\n", count.unwrap_or(0)).into();
             let done = JobDone { client, reply, depends: None, unfinished: None, may_retry: false };
             server.workers.all()[wait.client.worker()].send(Message::Done(done));
         }

@@ -156,7 +156,8 @@ impl Contact {
         if let Value::Error(error) = &reply {
             return Err(link::refused(&error.to_string()));
         }
-        let (mut ranges, mut nodes) = (Vec::new(), Vec::new());
+        let mut ranges = Vec::new();
+        let mut nodes = Vec::new();
         for SlotRange { first, last, leader, replicas } in SlotRange::all(&reply) {
             ranges.extend(self.address(&leader).map(|it| (first, last, it)));
             nodes.extend([leader].iter().chain(&replicas).filter_map(|node| self.address(node)));
@@ -175,11 +176,13 @@ impl Contact {
 /// The masters of these ranges of slots.
 fn by_slots(mut ranges: Vec<(i64, i64, Source)>) -> Result<Masters, &'static str> {
     ranges.sort_by_key(|(first, ..)| *first);
-    let (mut masters, mut next): (Vec<(Source, Vec<String>)>, i64) = (Vec::new(), 0);
+    let mut masters: Vec<(Source, Vec<String>)> = Vec::new();
+    let mut next: i64 = 0;
     for same in
         ranges.chunk_by(|one, other| one.2 == other.2 && one.1.checked_add(1) == Some(other.0))
     {
-        let ((first, _, address), (_, last, _)) = (&same[0], &same[same.len() - 1]);
+        let (first, _, address) = &same[0];
+        let (_, last, _) = &same[same.len() - 1];
         if *first != next || !(*first..Slot::COUNT.into()).contains(last) {
             return Err("some slots of its cluster have no master");
         }

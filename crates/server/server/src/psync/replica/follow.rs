@@ -179,7 +179,8 @@ impl<'r> Follower<'r> {
                 // The end of the round discards what is staged.
                 Err(error) if self.round.is_loading() => return Err(error),
                 Err(Failure::Broken(error)) => {
-                    let (source, again_after) = (self.master.address(), PAUSE.as_secs());
+                    let source = self.master.address();
+                    let again_after = PAUSE.as_secs();
                     tracing::warn!(%source, error, again_after, "source lost");
                     *self.round.following.failure.lock() = Some(error);
                 }
@@ -237,7 +238,8 @@ impl<'r> Follower<'r> {
 
     /// Receives the snapshot that begins at `position`, and then replaces the data by it.
     fn load(&mut self, input: &mut Input, position: Position) -> Result<Position, Failure> {
-        let (server, master) = (self.round.server, self.master);
+        let server = self.round.server;
+        let master = self.master;
         let length = input.snapshot_length()?;
         master.set_link(LinkState::Loading);
         let bytes = if let RdbLength::Bytes(bytes) = length { Some(bytes) } else { None };

@@ -52,7 +52,9 @@ pub(crate) fn follow(data: &Arc<Data>, answers: &[u8]) -> Option<(Vec<u8>, u64)>
     let pace = Pace::new(Arc::clone(data));
     let mut input =
         Link::over(stream, &master, &data.config().current(), pace, &Arc::default()).ok()?;
-    let (mut packed, mut count, mut start) = (Vec::new(), 0, 0);
+    let mut packed = Vec::new();
+    let mut count = 0;
+    let mut start = 0;
     if let Answer::Snapshot { offset, .. } = input.request_stream(None).ok()? {
         let length = input.snapshot_length().ok()?;
         let mut snapshot = RdbReader::open_base(&mut input, 1 << 16).ok()?;

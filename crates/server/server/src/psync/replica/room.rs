@@ -45,7 +45,8 @@ impl Gauge {
         if stored == 0 {
             return Needed { bytes: length, records: 0 };
         }
-        let (now, factor) = (data.store_stats(), length as f64 / stored as f64);
+        let now = data.store_stats();
+        let factor = length as f64 / stored as f64;
         let whole = |now: u64, before| (now.saturating_sub(before) as f64 * factor) as u64;
         Needed {
             bytes: whole(now.live_bytes, self.before.live_bytes).max(length),

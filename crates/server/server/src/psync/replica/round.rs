@@ -45,7 +45,8 @@ struct Snapshots {
 
 /// Follows the source until the thread must end.
 pub(super) fn run(server: &Arc<Server>, following: &Following) {
-    let (mut discovery, mut pause) = (Discovery::new(&following.source), PAUSE);
+    let mut discovery = Discovery::new(&following.source);
+    let mut pause = PAUSE;
     await_last_change(server, following);
     if server.replica.ledger.position().is_none()
         && let Some(position) = succession::last_position(server)

@@ -39,8 +39,10 @@ pub(super) fn stage(
     let mut loader = Loader::open(server, staging, Database::FIRST).map_err(refused)?;
     let snapshot = RdbReader::open_base(&mut *input, MAX_VALUE_LENGTH)?;
     let spools = spools_in(server.spool_directory());
-    let (mut snapshot, mut counted) = (snapshot.within(memory_for_input()).in_pieces(spools), 0);
-    let (mut definitions, mut flushes) = (Vec::new(), Flushes { has_search: false });
+    let mut snapshot = snapshot.within(memory_for_input()).in_pieces(spools);
+    let mut counted = 0;
+    let mut definitions = Vec::new();
+    let mut flushes = Flushes { has_search: false };
     let mut keys = RecentKeys::default();
     let gauge = Gauge::begin(&server.data);
     let panicked = |_| Failure::Differs("its snapshot met a bug; see the log".to_owned());
@@ -86,7 +88,8 @@ pub(super) fn stage(
         let load = definition.to_entry().command(IfExists::Replace);
         loader.add(&load.packed(), snapshot.offset()).map_err(refused)?;
     }
-    let (database, total) = (snapshot.stream_database(), snapshot.offset());
+    let database = snapshot.stream_database();
+    let total = snapshot.offset();
     input.snapshot_end(length)?;
     let flushed = check_flush(&server.config, loader.flush(0).map(|it| keys.explain(it, 0)));
     let completed = flushed.and_then(|()| {

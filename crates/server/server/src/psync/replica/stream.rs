@@ -116,8 +116,8 @@ impl<'s> Stream<'s> {
     /// Adds the next command or transaction to the batch. Also returns the position after it.
     fn read_unit(&mut self) -> Result<(Demand, Position), Failure> {
         let Stream { server, ledger, number_in_cluster, commands, applier, position, .. } = self;
-        let (mut demand, mut end) =
-            (Demand::Nothing, Position { fit: Fit::Exact, ..position.clone() });
+        let mut demand = Demand::Nothing;
+        let mut end = Position { fit: Fit::Exact, ..position.clone() };
         applier.add_packed(position.offset, |batch| {
             let before = batch.len();
             batch.extend_from_slice(if ledger.is_some() { MARKER } else { &[] });
@@ -184,7 +184,9 @@ fn selected_by(server: &Server, unit: &[u8]) -> Option<u64> {
 ///
 /// Each master has the same functions and indexes, so only those of the first one are kept.
 fn filter_of_cluster(batch: &mut Vec<u8>, start: usize, master: usize) -> Result<u64, Failure> {
-    let (mut kept, mut count, mut outdated) = (Vec::new(), 0, None);
+    let mut kept = Vec::new();
+    let mut count = 0;
+    let mut outdated = None;
     aryavarth_write_path::Commands::each(&batch[start..], |words, packed| {
         if words.is(0, "FLUSHALL") || words.is(0, "FLUSHDB") {
             outdated = Some("a master of its cluster has removed all its keys");

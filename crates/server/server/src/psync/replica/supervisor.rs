@@ -141,7 +141,8 @@ impl Supervisor<'_> {
         {
             tracing::warn!(%source, "source no longer followed: leadership of {} lost", group_name(SHARD));
         }
-        let (replica, server) = (&self.server.replica, self.server);
+        let replica = &self.server.replica;
+        let server = self.server;
         let mut thread = replica.thread.lock();
         replica.stop_locked(&mut thread);
         *replica.following.lock() = None;

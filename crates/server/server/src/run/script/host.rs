@@ -239,7 +239,8 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
     }
 
     fn permit(&mut self, spec: &Spec, args: Args<'_>) -> CommandResult {
-        let (session, server) = (&mut *self.cx.session, self.cx.turn.server);
+        let session = &mut *self.cx.session;
+        let server = self.cx.turn.server;
         if session.sender().is_trusted() {
             // The script comes from a file or a source, which may use the data and nothing else.
             let reads = spec.flags.contains(Flags::READONLY) || spec.is_same_everywhere;
@@ -339,7 +340,8 @@ impl Host for ScriptHost<'_, '_, '_> {
             return reply.error(&stop.to_string());
         }
         self.count_error();
-        let (args, start) = (words.args(), reply.buffer().len());
+        let args = words.args();
+        let start = reply.buffer().len();
         let result =
             uncontained(|| self.admit(args).and_then(|entry| self.perform(entry, args, reply)));
         if let Err(error) = result {

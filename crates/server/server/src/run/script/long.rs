@@ -38,7 +38,8 @@ pub(super) fn start(
     resolver: Resolver,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (request, detached) = (SharedRequest::new(args, cx.turn.received), Detached::of(cx));
+    let request = SharedRequest::new(args, cx.turn.received);
+    let detached = Detached::of(cx);
     let long = Long { program, request, keys, resolver, detached };
     cx.offload(reply, move |server, reply| long.run(server, reply))
 }

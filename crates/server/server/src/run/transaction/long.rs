@@ -76,8 +76,10 @@ pub(super) fn start(
     resolver: Resolver,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (detached, watched) = (Detached::of(cx), cx.session.take_watched());
-    let (loan, server) = (Some(cx.session.lend()), Arc::downgrade(cx.server()));
+    let detached = Detached::of(cx);
+    let watched = cx.session.take_watched();
+    let loan = Some(cx.session.lend());
+    let server = Arc::downgrade(cx.server());
     let long = LongTransaction { detached, transaction, resolver, watched, loan, server };
     // The other thread waits for earlier writes.
     cx.call.depends = None;

@@ -14,7 +14,8 @@ fn options(disk: Arc<dyn Disk>) -> Options {
 }
 
 fn filled() -> (SimDisk, Arc<TransientDisk>, KvStore) {
-    let (real, directory) = (SimDisk::new(), Path::new("/data"));
+    let real = SimDisk::new();
+    let directory = Path::new("/data");
     real.create_directory(directory).unwrap();
     let disk = Arc::new(TransientDisk::new(Arc::new(real.clone()), directory, Place::Memory));
     let store = KvStore::open_with(directory, options(Arc::clone(&disk) as _)).unwrap();

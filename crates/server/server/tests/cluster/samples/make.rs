@@ -119,7 +119,8 @@ fn await_backup(url: &str) {
 
 fn make_server_and_backups(release: &Path) {
     let site = Shape::Single.plan();
-    let (users, bucket) = (beside(&site, "users.acl"), beside(&site, "continuous"));
+    let users = beside(&site, "users.acl");
+    let bucket = beside(&site, "continuous");
     fs::write(&users, "user default on nopass ~* &* +@all\n").unwrap();
     let settings = ["--aclfile", &users, "--segment-size", "64kb", "--compression", "always"];
     let mut server = site.start_single(0, &settings);

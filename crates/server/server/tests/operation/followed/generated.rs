@@ -175,7 +175,8 @@ fn compare_with_replica(changes_keep: &str) {
     let seed = std::env::var("SEED").map_or(1, |seed| seed.parse().unwrap());
     let [source, replica] = [changes_keep, "0s"]
         .map(|keep| Service::start(&[("durability", "os"), ("changes-keep", keep)]));
-    let (mut writer, mut readers) = (client(&source), [client(&source), client(&replica)]);
+    let mut writer = client(&source);
+    let mut readers = [client(&source), client(&replica)];
     let () = run(&mut writer, "HIMPORT PREPARE fields a b");
     let mut generator = Generator { random: fastrand::Rng::with_seed(seed), dump: Vec::new() };
     send(&mut writer, &[generator.expand("RPUSH l0 names")]);

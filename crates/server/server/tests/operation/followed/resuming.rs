@@ -41,7 +41,8 @@ fn a_replica_resumes_after_a_restart_from_any_command() {
     let directory = tempfile::tempdir().unwrap();
     let service = start(directory.path(), "1h");
     let mut old = Replica::begin(&service);
-    let (mut user, mut stream) = (service.connect(), Vec::new());
+    let mut user = service.connect();
+    let mut stream = Vec::new();
     for (line, commands) in [
         ("RPUSH l a", "MULTI, SELECT 0, DEL l, RPUSH l a, EXEC"),
         ("PUBLISH news hello", "PUBLISH news hello"),
@@ -80,7 +81,8 @@ fn a_replica_resumes_after_a_restart_from_any_command() {
 #[test]
 fn a_replica_resumes_beyond_the_backlog_with_the_same_bytes() {
     let service = Service::start(&[("changes-keep", "1h")]);
-    let (mut user, mut live) = (client(&service), Replica::begin(&service));
+    let mut user = client(&service);
+    let mut live = Replica::begin(&service);
     let value = "v".repeat(600 << 10);
     send(&service, &format!("FUNCTION FLUSH, MSET a {value} b {value} c {value}"));
     let end: usize = info(&mut user, "master_repl_offset").parse().unwrap();
@@ -95,7 +97,8 @@ fn a_replica_resumes_beyond_the_backlog_with_the_same_bytes() {
 #[test]
 fn a_replica_with_a_write_that_the_store_lacks_gets_a_snapshot() {
     let [directory, parent] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let (service, copy) = (start(directory.path(), "1h"), parent.path().join("copy"));
+    let service = start(directory.path(), "1h");
+    let copy = parent.path().join("copy");
     let mut replica = Replica::begin(&service);
     let shared = replica.offset;
     service.server().data.copy_store(&copy).unwrap();
@@ -145,7 +148,8 @@ fn a_connected_replica_gets_what_is_too_long_to_be_stored() {
     let directory = tempfile::tempdir().unwrap();
     let service = start(directory.path(), "1h");
     let mut replica = Replica::begin(&service);
-    let (before, value) = (replica.offset, "v".repeat(33 << 20));
+    let before = replica.offset;
+    let value = "v".repeat(33 << 20);
     redis::cmd("SET").arg("a").arg(&value).exec(&mut client(&service)).unwrap();
     replica.expect("SELECT 0");
     assert!(replica.command() == format!("SET a {value}"));

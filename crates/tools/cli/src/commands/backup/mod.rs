@@ -67,7 +67,8 @@ pub fn run(arguments: &Backup, context: &Context, output: &mut Output) -> Result
             write(&backup, context, style).inspect_err(|_| _ = backup.discard())?
         }
     };
-    let (Size { keys, bytes }, time) = (size, Timestamp(time).to_string());
+    let Size { keys, bytes } = size;
+    let time = Timestamp(time).to_string();
     let text = format!("backed up {}, {}, as of {time}", counted(keys, "key"), HumanBytes(bytes));
     output.result(&json!({ "keys": keys, "bytes": bytes, "time": time }), &text)
 }
@@ -88,7 +89,8 @@ fn write(backup: &OneOff, context: &Context, style: Style) -> Result<(Size, u64)
 
 fn copy_store(store: &StoreCommands, backup: &OneOff) -> Result<Size> {
     let time = now().0;
-    let (mut pieces, mut bytes) = (backup.shard(1, time), 0);
+    let mut pieces = backup.shard(1, time);
+    let mut bytes = 0;
     let mut progress = Progress::new("backing up", Unit::Bytes);
     let keys = store.visit(None, &mut |database, command| {
         bytes += command.len() as u64;
@@ -114,6 +116,7 @@ fn link(to: &Path, context: &Context, output: &mut Output) -> Result<()> {
 
 fn show_files(done: &str, report: &BackupReport, output: &mut Output) -> Result<()> {
     let json = json!({ "segments": report.segments, "bytes": report.bytes });
-    let (segments, bytes) = (counted(report.segments, "segment"), HumanBytes(report.bytes));
+    let segments = counted(report.segments, "segment");
+    let bytes = HumanBytes(report.bytes);
     output.result(&json, &format!("{done} {segments}, {bytes}"))
 }

@@ -145,7 +145,8 @@ impl Reader<'_> {
         if self.has_failed.load(Ordering::Relaxed) {
             return Err(ELSEWHERE);
         }
-        let (mut values, mut bytes) = (part.into_iter(), 0);
+        let mut values = part.into_iter();
+        let mut bytes = 0;
         while let Some(first) = values.next() {
             let (Some(database), Some(Value::Bulk(command))) = (number(&first), values.next())
             else {

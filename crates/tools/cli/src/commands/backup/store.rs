@@ -43,7 +43,8 @@ impl StoreCommands {
         let advice = "replace it with `import --replace-definitions`, or back up the running server, which ignores it";
         let entries = catalog_entries(store.get(FUNCTIONS)?)?;
         entries.iter().try_for_each(check_index).map_err(|it| it.hinted(Exit::Input, advice))?;
-        let (directory, mut lost) = (Directory::new(store, None)?, Losses::default());
+        let directory = Directory::new(store, None)?;
+        let mut lost = Losses::default();
         let databases = databases(&directory, &mut lost)?;
         if lost.keyspaces > 0 {
             let others = counted(lost.keyspaces, "keyspace");
@@ -75,7 +76,8 @@ impl StoreCommands {
         for entry in catalog_entries(self.store.get(FUNCTIONS)?)? {
             add(0, entry.command().packed())?;
         }
-        let (reader, mut keys) = (Reader::new(&self.store)?, 0);
+        let reader = Reader::new(&self.store)?;
+        let mut keys = 0;
         for (database, keyspace) in &self.databases {
             for entry in keyspace.export()? {
                 let entry = entry?;

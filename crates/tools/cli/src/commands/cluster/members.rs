@@ -94,7 +94,8 @@ pub(super) fn add(arguments: &Add, context: &Context, output: &mut Output) -> Re
 
 /// `cluster drain`
 pub(super) fn drain(arguments: &Drain, context: &Context, output: &mut Output) -> Result<()> {
-    let (chosen, mut link) = (&arguments.chosen, connect(context)?);
+    let chosen = &arguments.chosen;
+    let mut link = connect(context)?;
     let how = arguments.force.then_some("FORCE");
     let id = order(&mut link, "DRAIN", &chosen.node, how)?;
     if chosen.until_done {

@@ -376,8 +376,10 @@ fn greet(arguments: &Start, directory: &Path, nodes: &[Process]) {
     let is_free = |number: &u16| !arguments.directory(directory, *number).exists();
     let next = (1..=Start::MAX_NODES).find(is_free).unwrap_or(Start::MAX_NODES + 1);
     let all = directory.display();
-    let (own, secret) = (arguments.directory(directory, next), directory.join("secret"));
-    let (own, secret) = (quoted(own), quoted(secret));
+    let own = arguments.directory(directory, next);
+    let secret = directory.join("secret");
+    let own = quoted(own);
+    let secret = quoted(secret);
     let client = port(arguments, next);
     text.push_str(&format!(
         "To add a node:\n  aryavarth serve {mode} --dir {own} --addr 127.0.0.1:{client} --peer-addr \
@@ -401,7 +403,8 @@ fn report_ends(nodes: &mut [Process], directory: &Path) -> usize {
                     (None, Some(signal)) => format!("was killed by signal {signal}"),
                     (None, None) => "exited".to_owned(),
                 };
-                let (number, log) = (node.number, log_path(directory, node.number));
+                let number = node.number;
+                let log = log_path(directory, node.number);
                 let mut text = format!("node-{number} {how}; see {}", log.display());
                 if status.code() == Some(i32::from(Exit::Refused.code())) {
                     let own = directory.join(format!("node-{number}"));

@@ -66,7 +66,8 @@ struct Features {
 
 /// Reads all keys, as the header of the file depends on the answer.
 fn oldest_format(source: &mut Source, newest: Format) -> Result<Format> {
-    let (lost, mut format) = (&mut Losses::default(), Format::Redis7);
+    let lost = &mut Losses::default();
+    let mut format = Format::Redis7;
     if newest == format {
         return Ok(format);
     }
@@ -114,7 +115,8 @@ fn write_directory(
         OnCorruption::Stop => Reader::new(&directory.store)?,
         OnCorruption::LeaveOut => Reader::new(&directory.store)?.salvaging(),
     };
-    let (mut counter, mut written) = (Counter::new(), 0);
+    let mut counter = Counter::new();
+    let mut written = 0;
     for (database, keyspace) in databases(directory, lost)? {
         // The reader of the file may have fewer databases.
         if !keyspace.is_empty() {
@@ -155,7 +157,8 @@ fn write_records(
     corruption: &mut Corruption,
     lost: &mut Losses,
 ) -> Result<u64> {
-    let (mut selected, mut written) = (None, 0);
+    let mut selected = None;
+    let mut written = 0;
     source.records(corruption, lost, &mut |database, record| {
         if selected.replace(database) != Some(database) {
             writer.database(database, 0).map_err(failure)?;

@@ -186,7 +186,8 @@ fn records_of_server(
     each: &mut dyn FnMut(u64, Record) -> Result<Flow>,
 ) -> Result<()> {
     let query = Query { prefix: b"", span: Span::default(), detail: Detail::Everything };
-    let (mut counter, mut flow) = (Counter::new(), Flow::Continue);
+    let mut counter = Counter::new();
+    let mut flow = Flow::Continue;
     for database in server.databases()? {
         server.select(database)?;
         counter.total += server.count(None)?;

@@ -44,7 +44,8 @@ pub fn run(
     context: &Context,
     output: &mut Output,
 ) -> Result<()> {
-    let (style, length) = (output.style(), source.length);
+    let style = output.style();
+    let length = source.length;
     let fail = |error| failure(name, error, context);
     let mut rdb = RdbReader::open(source.into_reader(), MAX_VALUE_LENGTH).map_err(fail)?;
     // Before the store is opened, so that an invalid file creates no store.
@@ -152,7 +153,8 @@ impl Loader<'_, '_> {
         fail: &dyn Fn(RdbError) -> Failure,
     ) -> Result<()> {
         let mut progress = Progress::new("importing", Unit::Bytes);
-        let (mut seen, mut is_wanted) = (0_u64, true);
+        let mut seen = 0_u64;
+        let mut is_wanted = true;
         while let Some(item) = next {
             match item {
                 Item::Database(number) => is_wanted = self.databases.select(number, self.filler)?,
@@ -178,7 +180,8 @@ impl Loader<'_, '_> {
 
     /// An index of Redis may have options that are missing here. The keys are copied without it.
     fn store_index(&mut self, index: IndexEntry) -> Result<()> {
-        let (checked, index) = (Definition::of_entry(&index), &catalog::Entry::Index(index));
+        let checked = Definition::of_entry(&index);
+        let index = &catalog::Entry::Index(index);
         if let Err(error) = checked {
             self.definitions.warn(index, &error.to_string().escape_debug().to_string());
             self.skipped.other_data.push(title(index));
@@ -192,7 +195,8 @@ impl Loader<'_, '_> {
     }
 
     fn store(&mut self, Entry { key, value, expires_at }: Entry) -> Result<()> {
-        let (skipped, expires_at) = (&mut self.skipped, expires_at.map(UnixMillis));
+        let skipped = &mut self.skipped;
+        let expires_at = expires_at.map(UnixMillis);
         if expires_at.is_some_and(|at| at <= now()) {
             skipped.expired += 1;
             return Ok(());

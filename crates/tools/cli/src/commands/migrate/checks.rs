@@ -55,7 +55,8 @@ pub(super) fn run(
             search.check_database(link, database)?;
         }
     }
-    let (refused, examples) = (search.refused, search.examples.join("; "));
+    let refused = search.refused;
+    let examples = search.examples.join("; ");
     drop(search);
     losses::warn_of_settings(source, target, style)?;
     let keys = (refused > 0).then(|| format!("{} ({examples})", counted(refused, "key")));
@@ -105,7 +106,8 @@ fn warn_of_size(source: &Source, target: &Target, style: Style) {
     }
     for (field, what) in [("aryavarth_disk_free_bytes", "free disk"), ("maxmemory", "maxmemory")] {
         if let Some(room) = target.info.number(field).filter(|room| (1..size).contains(room)) {
-            let (size, room) = (HumanBytes(size), HumanBytes(room));
+            let size = HumanBytes(size);
+            let room = HumanBytes(room);
             let text =
                 format!("the old server has {size} of data, and the new one {room} of {what}");
             warn(style, Exit::DiskFull, &text);

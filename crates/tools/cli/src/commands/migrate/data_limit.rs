@@ -29,7 +29,9 @@ pub(super) fn check(target: &mut Target, arguments: &Migrate) -> Result<()> {
             Some(policy) if policy.starts_with("volatile") => "evict keys or refuse writes",
             _ => "evict keys",
         };
-        let (name, size, limit) = (link.name(), HumanBytes(used), HumanBytes(limit));
+        let name = link.name();
+        let size = HumanBytes(used);
+        let limit = HumanBytes(limit);
         let text = format!(
             "{name} has {size} of data, and a maxmemory of {limit}: it would {outcome} after the move"
         );

@@ -111,7 +111,8 @@ pub(super) fn run(
             warn(output.style(), Exit::OutcomeUnknown, "replica-priority may still be 0");
         }
     }
-    let (old, new) = (source.name(), target.link.name());
+    let old = source.name();
+    let new = target.link.name();
     let mut text =
         format!("{new} has all writes, and accepts new ones after a pause of {pause} ms.");
     if !arguments.writers_stopped {

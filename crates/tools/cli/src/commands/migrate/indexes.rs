@@ -46,12 +46,14 @@ pub(super) fn refused(source: &mut Source, target: &mut Target) -> Result<Option
 /// Waits until the target has built the indexes of the source. Fails if one is missing or differs, unless
 /// the move accepts losses. Returns their number.
 pub(super) fn await_same(source: &Source, target: &mut Target, style: Style) -> Result<usize> {
-    let (mut old_server, mut new_server) = (source.masters[0].link.again()?, target.link.again()?);
+    let mut old_server = source.masters[0].link.again()?;
+    let mut new_server = target.link.again()?;
     for link in [&mut old_server, &mut new_server] {
         link.select(0)?;
     }
     let names = search_indexes(&mut old_server)?;
-    let (count, mut problems) = (names.len(), Vec::new());
+    let count = names.len();
+    let mut problems = Vec::new();
     for name in names {
         match (built(&mut old_server, &name)?, built(&mut new_server, &name)?) {
             (_, Err(why)) => problems.push((name, why)),

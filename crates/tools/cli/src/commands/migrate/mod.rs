@@ -104,7 +104,8 @@ fn follow(source: &Source, target: &mut Target) -> Result<()> {
 
 /// Returns `INFO replication` of the target when it has loaded the snapshot.
 fn await_snapshot(target: &mut Target) -> Result<Info> {
-    let (mut progress, clock) = (Progress::new("loading", Unit::Bytes), OsDisk::new());
+    let mut progress = Progress::new("loading", Unit::Bytes);
+    let clock = OsDisk::new();
     let mut failing_since = None;
     loop {
         let now = clock.monotonic();
@@ -142,12 +143,14 @@ fn is_final(error: Option<&str>, failing_for: Duration) -> bool {
 /// Returns when the target has all that the source had a moment ago, with the bytes written since.
 fn await_catching_up(source: &mut Source, target: &mut Target) -> Result<u64> {
     let mut progress = Progress::new("catching up", Unit::Bytes);
-    let (mut wanted, mut most) = (source.positions()?, 0);
+    let mut wanted = source.positions()?;
+    let mut most = 0;
     loop {
         std::thread::sleep(POLL_INTERVAL);
         // After an election, the target loads another snapshot.
         let info = await_snapshot(target)?;
-        let (missing, newest) = (target.lag(&info, &wanted)?, source.positions()?);
+        let missing = target.lag(&info, &wanted)?;
+        let newest = source.positions()?;
         let lag = target.lag(&info, &newest)?;
         if missing == 0 {
             return Ok(lag);

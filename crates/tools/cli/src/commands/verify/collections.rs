@@ -59,8 +59,8 @@ pub(super) fn check(context: &Context, directory: &Path) -> Result<Vec<Inconsist
                 && let Some(contradiction) =
                     contradiction(elements, keyspace.number(), &record, store.reader().now())?
             {
-                let (keyspace, value_type) =
-                    (keyspace.name().unwrap_or_default(), value_type.name());
+                let keyspace = keyspace.name().unwrap_or_default();
+                let value_type = value_type.name();
                 found.push(Inconsistent { keyspace, key: record.key, value_type, contradiction });
             }
         }

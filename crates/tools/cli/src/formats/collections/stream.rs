@@ -102,7 +102,8 @@ impl TryFrom<Vec<Text>> for Pairs {
         if texts.is_empty() || !texts.len().is_multiple_of(2) {
             return Err("an entry has names and values in turn");
         }
-        let (mut pairs, mut texts) = (Vec::new(), texts.into_iter());
+        let mut pairs = Vec::new();
+        let mut texts = texts.into_iter();
         while let (Some(name), Some(value)) = (texts.next(), texts.next()) {
             pairs.push((name.0, value.0));
         }
@@ -162,7 +163,8 @@ impl JsonStream {
 
 impl JsonGroup {
     fn into_group(self) -> Group {
-        let (mut consumers, mut pending) = (Vec::new(), Vec::new());
+        let mut consumers = Vec::new();
+        let mut pending = Vec::new();
         for (number, consumer) in self.consumers.into_iter().enumerate() {
             let JsonConsumer { name, seen_at, active_at, pending: own } = consumer;
             consumers.push(Consumer { name: name.0, seen_at, active_at });

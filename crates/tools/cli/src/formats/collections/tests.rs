@@ -18,7 +18,8 @@ fn field(name: &[u8], value: &[u8], expires_at: Option<u64>) -> Field {
 
 fn stream() -> Stream {
     let pending = |id, consumer| Pending { id, consumer, delivered_at: FAR, deliveries: 2 };
-    let (first, second) = (EntryId::new(1, 1), EntryId::new(5, 0));
+    let first = EntryId::new(1, 1);
+    let second = EntryId::new(5, 0);
     let entry = |id, name: &[u8]| StreamEntry {
         id,
         fields: vec![(name.to_vec(), b"1".to_vec()), (b"a".to_vec(), b"2".to_vec())],

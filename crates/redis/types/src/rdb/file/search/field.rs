@@ -63,7 +63,8 @@ impl Field {
 
 /// `SCHEMA`, and the words of all fields.
 pub(super) fn schema(fields: Vec<Field>) -> Words {
-    let (mut words, mut fields) = (vec![Vec::from("SCHEMA")], fields.into_iter().peekable());
+    let mut words = vec![Vec::from("SCHEMA")];
+    let mut fields = fields.into_iter().peekable();
     while let Some(field) = fields.next() {
         let is_ambiguous = fields.peek().is_some_and(|next| field.may_take(&next.words[0]));
         words.extend(field.words);
@@ -81,10 +82,13 @@ pub(super) fn read(from: &mut ModuleReader<'_, '_>) -> Option<Field> {
         0 => vec![name],
         _ => vec![text(from)?, "AS".into(), name],
     };
-    let (kind, flags, _place) = (from.unsigned()?, from.unsigned()?, from.unsigned()?);
+    let kind = from.unsigned()?;
+    let flags = from.unsigned()?;
+    let _place = from.unsigned()?;
     words.extend(match kind {
         TEXT => {
-            let (_number, weight) = (from.unsigned()?, from.double()?);
+            let _number = from.unsigned()?;
+            let weight = from.double()?;
             vec!["TEXT".into(), "WEIGHT".into(), weight.to_string().into()]
         }
         NUMERIC => vec!["NUMERIC".into()],
@@ -103,7 +107,8 @@ pub(super) fn read(from: &mut ModuleReader<'_, '_>) -> Option<Field> {
 }
 
 fn tag(from: &mut ModuleReader<'_, '_>) -> Option<Words> {
-    let (flags, separator) = (from.unsigned()?, from.string()?);
+    let flags = from.unsigned()?;
+    let separator = from.string()?;
     let mut words = vec!["TAG".into(), "SEPARATOR".into(), separator.into_owned()];
     words.extend((flags & IS_CASE_SENSITIVE != 0).then(|| "CASESENSITIVE".into()));
     Some(words)
@@ -112,7 +117,8 @@ fn tag(from: &mut ModuleReader<'_, '_>) -> Option<Words> {
 /// The encoding lacks `EPSILON`: Redis, too, continues with the default.
 fn vector(from: &mut ModuleReader<'_, '_>) -> Option<Words> {
     let number = |name: &str, value: u64| [Vec::from(name), value.to_string().into()];
-    let (_bytes, algorithm) = (from.unsigned()?, from.unsigned()?);
+    let _bytes = from.unsigned()?;
+    let algorithm = from.unsigned()?;
     let name = match algorithm {
         FLAT => "FLAT",
         TIERED if from.unsigned()? == HNSW => from.unsigned().map(|_threshold| "HNSW")?,
@@ -121,7 +127,8 @@ fn vector(from: &mut ModuleReader<'_, '_>) -> Option<Words> {
     let mut options = vec!["TYPE".into(), one_of("FLOAT32 FLOAT64 BFLOAT16 FLOAT16", from)?];
     options.extend(number("DIM", from.unsigned()?));
     options.extend(["DISTANCE_METRIC".into(), one_of("L2 IP COSINE", from)?]);
-    let (_has_several, _capacity) = (from.unsigned()?, from.unsigned()?);
+    let _has_several = from.unsigned()?;
+    let _capacity = from.unsigned()?;
     if algorithm == FLAT {
         let _block_size = from.unsigned()?;
     } else {

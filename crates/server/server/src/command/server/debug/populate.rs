@@ -45,7 +45,8 @@ pub(super) fn run(
     if strings.size > longest.min(server.data.memory_for_writes()) {
         return Err(TOO_LONG);
     }
-    let (client, sender) = (Arc::clone(cx.session.client().flags()), cx.session.sender());
+    let client = Arc::clone(cx.session.client().flags());
+    let sender = cx.session.sender();
     let database = cx.session.database();
     cx.offload_ok(reply, move |server| {
         strings.write(Asker { server, client: &client, sender }, database)

@@ -14,7 +14,8 @@ use crate::server::Server;
 
 /// `# Stats`
 pub(super) fn stats(page: &mut Page, server: &Server) {
-    let (stats, store) = (&server.stats, server.data.store_stats());
+    let stats = &server.stats;
+    let store = server.data.store_stats();
     let rates = stats.rates();
     let counts = stats.counts();
     let load = |number: &AtomicU64| number.load(Ordering::Relaxed);

@@ -156,7 +156,8 @@ pub(super) fn cpu(page: &mut Page, _: &Server) {
 /// The value below which this part of the values in a histogram is, interpolated within its bucket.
 pub(super) fn percentile(buckets: &[u64], part: f64) -> f64 {
     let total: u64 = buckets.iter().sum();
-    let (wanted, mut below) = (part * total as f64, 0.0);
+    let wanted = part * total as f64;
+    let mut below = 0.0;
     for (bucket, count) in buckets.iter().enumerate().take(metrics::BUCKETS) {
         let count = *count as f64;
         if count > 0.0 && below + count >= wanted {

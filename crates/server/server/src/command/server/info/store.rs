@@ -17,8 +17,9 @@ use crate::server::Server;
 
 /// `# Persistence`
 pub(super) fn persistence(page: &mut Page, server: &Server) {
-    let (checkpoints, store, log) =
-        (&server.checkpoints, server.data.store_stats(), &server.log.metrics);
+    let checkpoints = &server.checkpoints;
+    let store = server.data.store_stats();
+    let log = &server.log.metrics;
     let status = |ok| if ok { "ok" } else { "err" };
     let last_seconds = checkpoints.last_seconds().map_or(-1, |seconds| seconds as i64);
     let refused = page.refused.clone();
@@ -26,8 +27,10 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
     let loading = &server.loading;
     page.line("loading", u8::from(loading.refuses_clients() || server.is_starting()));
     if loading.refuses_clients() {
-        let (total, loaded) = (&loading.total_bytes, &loading.loaded_bytes);
-        let (part, seconds) = (loading.part(), loading.seconds());
+        let total = &loading.total_bytes;
+        let loaded = &loading.loaded_bytes;
+        let part = loading.part();
+        let seconds = loading.seconds();
         let left = if part > 0.0 { seconds as f64 * (1.0 / part - 1.0) } else { 0.0 };
         page.line("loading_start_time", loading.began.load(Ordering::Relaxed));
         page.line("loading_total_bytes", total.load(Ordering::Relaxed));
@@ -71,7 +74,8 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
     }
     let config = server.config.current();
     if config.backup_to.reveal().is_some() {
-        let (backups, problem) = (&server.backups, server.backups.problem(&config));
+        let backups = &server.backups;
+        let problem = server.backups.problem(&config);
         page.line("aryavarth_backup_status", status(problem.is_none()));
         page.line("aryavarth_backup_problem", problem.unwrap_or_default());
         page.line("aryavarth_backup_history", backups.history().unwrap_or_default());
@@ -156,7 +160,8 @@ pub(super) fn replication(page: &mut Page, server: &Server) {
 
 /// The leader of the replicated server that this node follows.
 fn leader(page: &mut Page, followed: &Followed) {
-    let ((host, port), is_up) = (followed.host_and_port(), followed.leader.is_some());
+    let (host, port) = followed.host_and_port();
+    let is_up = followed.leader.is_some();
     page.line("role", "slave");
     page.line("master_host", host);
     page.line("master_port", port);
@@ -173,7 +178,8 @@ fn leader(page: &mut Page, followed: &Followed) {
 
 /// The Redis that the server follows.
 fn source(page: &mut Page, server: &Server, followed: &replica::Following) {
-    let (link, offset) = (followed.link(), server.replica.offset(followed).unwrap_or(0));
+    let link = followed.link();
+    let offset = server.replica.offset(followed).unwrap_or(0);
     let is_up = link == LinkState::Connected;
     page.line("role", "slave");
     let master = followed.master_address();
@@ -186,7 +192,8 @@ fn source(page: &mut Page, server: &Server, followed: &replica::Following) {
     page.line("slave_read_repl_offset", offset);
     page.line("slave_repl_offset", offset);
     if link == LinkState::Loading {
-        let (total, read) = (&server.loading.total_bytes, &server.loading.loaded_bytes);
+        let total = &server.loading.total_bytes;
+        let read = &server.loading.loaded_bytes;
         page.line("master_sync_total_bytes", total.load(Ordering::Relaxed));
         page.line("master_sync_read_bytes", read.load(Ordering::Relaxed));
     }
@@ -210,9 +217,11 @@ fn source(page: &mut Page, server: &Server, followed: &replica::Following) {
     page.line("aryavarth_source", format_args!("host={host},port={port}"));
     for (number, master) in followed.masters.lock().iter().enumerate() {
         let status = master.status.lock();
-        let (Source { host, port }, slots) = (&status.address, &master.slots);
+        let Source { host, port } = &status.address;
+        let slots = &master.slots;
         let state = if status.link == LinkState::Connected { "up" } else { "down" };
-        let (offset, id) = (status.offset.unwrap_or(0), status.history.as_deref().unwrap_or("?"));
+        let offset = status.offset.unwrap_or(0);
+        let id = status.history.as_deref().unwrap_or("?");
         page.line(
             &format!("aryavarth_master{number}"),
             format_args!(

@@ -154,7 +154,8 @@ impl Feed {
         let mut history = self.history.lock();
         history.max_lag = MAX_LAG.min(clients_memory as u64 / 2);
         history.trim();
-        let (settings, mut dropped) = (history.settings, Vec::new());
+        let settings = history.settings;
+        let mut dropped = Vec::new();
         for replica in &mut history.replicas {
             let silence = match replica.phase {
                 // It sends empty lines while it loads.

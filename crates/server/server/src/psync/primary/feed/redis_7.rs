@@ -9,7 +9,8 @@ use aryavarth_write_path::Commands;
 use crate::psync::primary::modules::{PAYLOAD, is_about_producers};
 
 pub(super) fn remove_producers(commands: &mut Cow<'_, Commands>) {
-    let (mut others, mut is_changed) = (Commands::default(), false);
+    let mut others = Commands::default();
+    let mut is_changed = false;
     Commands::each(&commands.packed, |words, packed| {
         let payload =
             words.get(PAYLOAD).filter(|it| words.is(0, "RESTORE") && rdb::has_producers(it));

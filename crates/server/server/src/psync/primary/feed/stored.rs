@@ -74,7 +74,8 @@ impl Feed {
     /// # Errors
     /// If it cannot be stored.
     pub fn add_change(&self, data: &Data, commands: &[Command]) -> CommandResult {
-        let (kind, commands) = (Signal::Change, packed(commands));
+        let kind = Signal::Change;
+        let commands = packed(commands);
         let mut history = self.history.lock();
         if history.stored.is_none() {
             if self.is_on() {
