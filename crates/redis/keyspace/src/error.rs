@@ -48,6 +48,25 @@ pub enum CommandError {
     /// The key does not exist.
     #[error("ERR no such key")]
     NoSuchKey,
+    /// The key holds a value of a different type than the command needs.
+    #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
+    WrongType,
+    /// No leader of the keys' shard was found in time. The command had no effect and may be retried.
+    #[error(
+        "CLUSTERDOWN No leader of the key's shard is known here: less than a majority of its \
+         replicas can be reached"
+    )]
+    NoLeader,
+    /// Contained work has panicked. The command may have made only some of its writes, so its script
+    /// or transaction is always rolled back.
+    #[error(transparent)]
+    Panicked(#[from] Panicked),
+    /// A search has exceeded its timeout, on this node or on another one.
+    #[error("{0}")]
+    SearchTimeout(Cow<'static, str>),
+    /// The search indexes exceed their memory limit, on this node or on another one.
+    #[error("{0}")]
+    SearchMemory(Cow<'static, str>),
     /// The command had no effect. Another attempt may succeed, at the leader of the shard or later.
     #[error("{0}")]
     Retry(Cow<'static, str>),
@@ -81,13 +100,6 @@ impl From<HyperLogLogError> for CommandError {
     }
 }
 
-impl From<Panicked> for CommandError {
-    /// A limit, because it undoes the script or transaction.
-    fn from(error: Panicked) -> CommandError {
-        CommandError::Limit(error.to_string().into())
-    }
-}
-
 impl From<TooComplex> for CommandError {
     fn from(error: TooComplex) -> CommandError {
         CommandError::because(error).into_limit()
@@ -101,20 +113,6 @@ impl From<SetError> for CommandError {
 }
 
 impl CommandError {
-    /// The key has a value of another type than the command needs.
-    pub const WRONG_TYPE: CommandError =
-        CommandError::text("WRONGTYPE Operation against a key holding the wrong kind of value");
-
-    /// Whether it is [`WRONG_TYPE`](CommandError::WRONG_TYPE).
-    pub fn is_wrong_type(&self) -> bool {
-        matches!(self, CommandError::Text(text) if text.starts_with("WRONGTYPE "))
-    }
-
-    /// Whether contained work has panicked. Unlike other limits, that may leave half of a command's writes.
-    pub fn is_panic(&self) -> bool {
-        matches!(self, CommandError::Limit(text) if *text == Panicked.to_string())
-    }
-
     /// A fixed text, with its code: `ERR …`.
     pub const fn text(text: &'static str) -> CommandError {
         CommandError::Text(Cow::Borrowed(text))
@@ -139,14 +137,29 @@ impl CommandError {
     /// Whether it stops and undoes the whole script or transaction of its command. The errors that
     /// Redis has too undo nothing.
     pub fn undoes_unit(&self) -> bool {
-        use CommandError::{Again, Batch, Limit, Retry, Store};
-        matches!(self, Again(_) | Limit(_) | Retry(_) | Batch(_) | Store(_))
+        matches!(
+            self,
+            CommandError::Again(_)
+                | CommandError::Limit(_)
+                | CommandError::Retry(_)
+                | CommandError::NoLeader
+                | CommandError::Panicked(_)
+                | CommandError::SearchTimeout(_)
+                | CommandError::SearchMemory(_)
+                | CommandError::Batch(_)
+                | CommandError::Store(_)
+        )
     }
 
     /// Whether the command had no effect and may be sent again. The text does not say so: a script
     /// can return any text after it has written.
     pub fn may_retry(&self) -> bool {
-        matches!(self, CommandError::Retry(_) | CommandError::Batch(BatchError::NotLed))
+        matches!(
+            self,
+            CommandError::Retry(_)
+                | CommandError::NoLeader
+                | CommandError::Batch(BatchError::NotLed)
+        )
     }
 
     /// The text of another error, with the code `ERR`.
@@ -239,12 +252,6 @@ pub const LONG_REPLY_OF_WRITE: CommandError = CommandError::limit(
 /// The reply if the leadership was lost during a command that has written nothing.
 pub const LOST: CommandError =
     CommandError::retry("TRYAGAIN Leadership changed; nothing was written");
-
-/// The reply if no leader of the keys' shard was found in time. Nothing was done.
-pub const LEADERLESS: CommandError = CommandError::retry(
-    "CLUSTERDOWN No leader of the key's shard is known here: less than a majority of its replicas \
-     can be reached",
-);
 
 /// The reply of a script that waited in vain for earlier writes of its shard.
 pub const SCRIPT_NOT_RUN: CommandError =

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aryavarth::{Keyspace, Misses, Waiting};
 use aryavarth_base::clock;
-use aryavarth_base::containment::{contain, uncontained};
+use aryavarth_base::containment::{Panicked, contain, uncontained};
 use aryavarth_base::heap::exempt;
 use aryavarth_keyspace::error::{CommandError, CommandResult, LOADING, LOST, NO_MEMORY_TEXT};
 use aryavarth_keyspace::handles::access::ReadClock;
@@ -189,15 +189,20 @@ impl Running<'_> {
 pub fn command_error(error: impl Into<IndexerError>) -> CommandError {
     match error.into() {
         IndexerError::Store(error) => error.into(),
+        IndexerError::Panicked(_) | IndexerError::Search(SearchError::Panicked) => Panicked.into(),
+        error @ IndexerError::TooLarge { .. } => {
+            CommandError::SearchMemory(error.to_string().into())
+        }
+        IndexerError::Search(error @ SearchError::Timeout) => {
+            CommandError::SearchTimeout(error.to_string().into())
+        }
         error @ (IndexerError::Building { .. }
-        | IndexerError::TooLarge { .. }
-        | IndexerError::Panicked(_)
         | IndexerError::Failed
         | IndexerError::SwitchedOff
         | IndexerError::Files(_)
-        | IndexerError::Search(
-            SearchError::Limit { .. } | SearchError::Timeout | SearchError::Host(_),
-        )) => CommandError::Limit(error.to_string().into()),
+        | IndexerError::Search(SearchError::Limit { .. } | SearchError::Host(_))) => {
+            CommandError::Limit(error.to_string().into())
+        }
         IndexerError::Search(error) => CommandError::new(error.to_string()),
     }
 }

@@ -51,7 +51,7 @@ impl Definition {
             }
             Ok(schema)
         };
-        let schema = contain("schema", parse).map_err(|it| SearchError::Host(it.to_string()))??;
+        let schema = contain("schema", parse).map_err(|_| SearchError::Panicked)??;
         let id = hash([name].into_iter().chain(words.args().iter()));
         Ok(Definition { name: name.to_vec(), aliases: BTreeSet::new(), words, schema, id })
     }

@@ -23,6 +23,9 @@ pub enum SearchError {
     Limit { what: &'static str, most: usize },
     #[error("Timeout limit was reached")]
     Timeout,
+    /// The parser has panicked on a definition.
+    #[error("{}", aryavarth_base::containment::Panicked)]
+    Panicked,
     /// The [`Host`](crate::Host) has ended the search. The text begins with a code.
     #[error("{0}")]
     Host(String),

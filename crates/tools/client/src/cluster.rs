@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use aryavarth_resp::{ErrorReply, Value};
+use aryavarth_resp::{ErrorKind, ErrorReply, Value};
 
 use crate::address::NodeAddress;
 
@@ -45,7 +45,7 @@ impl SlotRange {
 
 /// The node to which an error reply redirects, if it is `MOVED`.
 pub fn moved_to(error: &ErrorReply) -> Option<NodeAddress> {
-    if error.code() != "MOVED" {
+    if error.kind() != ErrorKind::Moved {
         return None;
     }
     NodeAddress::parse(error.details()?.rsplit(' ').next()?)

@@ -1,7 +1,7 @@
 //! Rebuilds the `FT.CREATE` of an index from what a Redis says of it. RDB files have the definitions, too, but
 //! their format changes with most releases.
 
-use aryavarth_resp::{Command, Value, cmd};
+use aryavarth_resp::{Command, ErrorKind, Value, cmd};
 
 /// The names in `index_definition`, and their options.
 const OPTIONS: [(&str, &str); 6] = [
@@ -61,7 +61,11 @@ impl SearchIndex {
         let synonyms = ask(&cmd("FT.SYNDUMP").arg(name))?;
         let plan = ask(&cmd("FT.EXPLAIN").arg(name).arg(PHONETIC_WORD))?;
         let mut replies = [&synonyms, &plan].into_iter();
-        Ok(match replies.find(|it| matches!(it, Value::Error(error) if error.code() == "NOPERM")) {
+        let is_denied = |reply: &Value| match reply {
+            Value::Error(error) => error.kind() == ErrorKind::NoPermission,
+            _ => false,
+        };
+        Ok(match replies.find(|reply| is_denied(reply)) {
             Some(Value::Error(error)) => Err(error.to_string()),
             _ if !synonyms.elements().is_empty() => Err("synonyms are not supported".into()),
             _ if plan.text().is_some_and(|plan| plan.contains(PHONETIC_SOUND)) => {

@@ -68,7 +68,7 @@ fn find_all(
         Ok((Some(filter), mut value)) => {
             items.iter().map(|it| filter.contains(&mut value, it)).collect()
         }
-        Err(error) if !error.is_wrong_type() => Err(error),
+        Err(error) if !matches!(error, CommandError::WrongType) => Err(error),
         _ => Ok(vec![false; items.len()]),
     }
 }

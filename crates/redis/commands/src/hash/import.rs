@@ -77,7 +77,7 @@ fn prepare(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let key = &args[2];
     if cx.key(key).value_type()?.is_some_and(|found| found != ValueType::Hash) {
-        return Err(CommandError::WRONG_TYPE);
+        return Err(CommandError::WrongType);
     }
     let fieldset = cx.caller.fieldsets.get(&args[3]).ok_or(UNKNOWN)?;
     // The names are no part of this request, so its own charge does not cover them.

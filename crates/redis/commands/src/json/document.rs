@@ -81,7 +81,10 @@ pub(super) fn open<'k>(
     cx: &mut Context<'_, '_>,
     key: &'k [u8],
 ) -> Result<Document<'k>, CommandError> {
-    Document::open(cx, key).map_err(|error| if error.is_wrong_type() { OTHER_TYPE } else { error })
+    Document::open(cx, key).map_err(|error| match error {
+        CommandError::WrongType => OTHER_TYPE,
+        error => error,
+    })
 }
 
 /// The path in an argument, or the root as an old path.

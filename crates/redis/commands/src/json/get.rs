@@ -43,7 +43,7 @@ pub(super) fn mget(
     let mut length = 0;
     for key in keys.iter() {
         let found = match Document::open(cx, key) {
-            Err(error) if error.is_wrong_type() => None,
+            Err(CommandError::WrongType) => None,
             opened => Some(opened?).filter(Document::exists),
         };
         length += found.as_ref().map_or(0, Document::copied);

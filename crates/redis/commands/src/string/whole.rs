@@ -176,7 +176,7 @@ fn answer_value(
     let shown = cx.string(key).show(reply)?;
     match shown {
         Shown::String { .. } => {}
-        Shown::OtherType => return Err(CommandError::WRONG_TYPE),
+        Shown::OtherType => return Err(CommandError::WrongType),
         Shown::Missing => reply.null(),
     }
     Ok(shown)

@@ -110,7 +110,7 @@ impl Collections<'_, '_, '_> {
                 Ok(Found::Large(root))
             }
             Some(Content::Root(None)) => Err(MALFORMED),
-            Some(Content::OtherType) => Err(CommandError::WRONG_TYPE),
+            Some(Content::OtherType) => Err(CommandError::WrongType),
         }
     }
 

@@ -32,7 +32,7 @@ pub fn elements(
             ValueType::SortedSet => {
                 Entries::of(entry.value).map(|(member, _)| member.to_vec()).collect()
             }
-            _ => return Err(CommandError::WRONG_TYPE),
+            _ => return Err(CommandError::WrongType),
         };
         Ok((value_type, elements))
     })?;

@@ -205,7 +205,7 @@ pub(super) fn find(
 ) -> Result<Option<Value>, CommandError> {
     let check = |tag, bytes: &[u8]| match ValueType::of(tag, bytes) == Some(value_type) {
         true => Ok(()),
-        false => Err(CommandError::WRONG_TYPE),
+        false => Err(CommandError::WrongType),
     };
     let found = cx.with_memory(|cx, memory| {
         cx.read(key, |entry| check(entry.tag, entry.value).and_then(|()| copy(entry, memory)))

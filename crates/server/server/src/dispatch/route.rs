@@ -18,7 +18,7 @@ use aryavarth_base::clock;
 use aryavarth_connections::net::Output;
 use aryavarth_connections::session::Session;
 use aryavarth_connections::session::waiting::{Leading, NeededLeadership};
-use aryavarth_keyspace::error::{CommandError, LEADERLESS, LOADING, RESERVED};
+use aryavarth_keyspace::error::{CommandError, LOADING, RESERVED};
 use aryavarth_keyspace::handles::access::Source;
 use aryavarth_keyspace::scope::Scope;
 use aryavarth_keyspace::{Data, ReadFrom, Sender};
@@ -160,9 +160,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             },
         };
         let route = match route {
-            Route::Refused(CommandError::Retry(why))
-                if why.starts_with("CLUSTERDOWN No leader") && self.router().is_some() =>
-            {
+            Route::Refused(CommandError::NoLeader) if self.router().is_some() => {
                 replicated::without_leader(&self.server.data, self.session)
             }
             route => route,
@@ -417,7 +415,7 @@ fn reads_often(spec: &Registered) -> bool {
 pub(super) fn wait(data: &Data, session: &mut Session) -> Route {
     match time_left(data, session) {
         Some(left) => await_change(data, session, left),
-        None => Route::Refused(LEADERLESS),
+        None => Route::Refused(CommandError::NoLeader),
     }
 }
 
@@ -425,7 +423,7 @@ pub(super) fn wait(data: &Data, session: &mut Session) -> Route {
 pub(super) fn retry_soon(data: &Data, session: &mut Session) -> Route {
     match time_left(data, session) {
         Some(_) => Route::Later(Wait::Until(clock::monotonic() + RETRY_DELAY)),
-        None => Route::Refused(LEADERLESS),
+        None => Route::Refused(CommandError::NoLeader),
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use aryavarth_keyspace::Sender;
 use aryavarth_keyspace::error::LONG_REPLY;
-use aryavarth_resp::Protocol;
+use aryavarth_resp::{ErrorKind, Protocol};
 use aryavarth_topology::ShardId;
 
 use super::client::forward;
@@ -61,7 +61,7 @@ pub(crate) async fn gather(
             }
             // Wait for all: the other nodes have executed their parts. An unknown outcome takes
             // precedence.
-            if refused.is_none() || reply.starts_with(b"-UNKNOWN ") {
+            if refused.is_none() || ErrorKind::of_reply(&reply) == Some(ErrorKind::OutcomeUnknown) {
                 refused = Some(reply);
             }
             continue;

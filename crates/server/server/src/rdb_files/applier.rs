@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use aryavarth_base::containment::contain;
 use aryavarth_connections::net::Workers;
-use aryavarth_resp::{Command, Value, cmd};
+use aryavarth_resp::{Command, ErrorKind, Value, cmd};
 use aryavarth_topology::Database;
 use aryavarth_types::dump;
 use aryavarth_types::rdb::{self, Entry, Item, Unsupported};
@@ -18,8 +18,19 @@ use super::own_connection::{OwnConnection, connect_to_self};
 /// Number of bytes of commands that are sent before their replies are read.
 const BATCH: usize = 1 << 20;
 /// Codes of errors that say nothing about the command: a full disk, a change of leadership and the like.
-const PASSING: &str =
-    "BUSY CLUSTERDOWN IOERR LOADING MISCONF MOVED NOREPLICAS OOM READONLY TRYAGAIN UNKNOWN";
+const PASSING: [ErrorKind; 11] = [
+    ErrorKind::Busy,
+    ErrorKind::ClusterDown,
+    ErrorKind::Io,
+    ErrorKind::Loading,
+    ErrorKind::DiskFull,
+    ErrorKind::Moved,
+    ErrorKind::NoReplicas,
+    ErrorKind::OutOfMemory,
+    ErrorKind::ReadOnly,
+    ErrorKind::TryAgain,
+    ErrorKind::OutcomeUnknown,
+];
 
 /// A command that the server has refused.
 pub(crate) struct Refused {
@@ -37,13 +48,7 @@ impl Refused {
 
 /// Whether a command would get this error again.
 pub(crate) fn is_lasting(error: &str) -> bool {
-    !PASSING.split(' ').any(|code| code == cause_of(error))
-}
-
-/// The code of an error, or of the one for which a transaction was discarded.
-pub(crate) fn cause_of(error: &str) -> &str {
-    let cause = error.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(error);
-    cause.split(' ').next().unwrap_or(cause)
+    !PASSING.contains(&ErrorKind::of_cause(error))
 }
 
 /// Where commands are applied.

@@ -16,12 +16,12 @@ use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_base::clock;
 use aryavarth_diagnostics::known_files::{Origin, digest_while};
 use aryavarth_os::process::usable_memory;
-use aryavarth_resp::cmd;
+use aryavarth_resp::{ErrorKind, cmd};
 use aryavarth_settings::{Config, Switch};
 use aryavarth_types::append_only::{Commands, CommandsError};
 use aryavarth_types::rdb::{Item, RdbError, RdbReader, is_rdb_file};
 
-use super::applier::{Applier, cause_of, commands_for, spools_in};
+use super::applier::{Applier, commands_for, spools_in};
 use super::found::Found;
 use super::indexes::{Flushes, drop_indexes_but};
 use super::recent_keys::RecentKeys;
@@ -78,14 +78,14 @@ fn ways_out(error: &RdbError) -> &'static str {
 
 /// Skipping does not help if the store has no room.
 fn after_refusal(error: &str) -> &'static str {
-    match cause_of(error) {
-        "MISCONF" => {
+    match ErrorKind::of_cause(error) {
+        ErrorKind::DiskFull => {
             "enlarge the volume, or remove what earlier loads have kept: the folders \
              `segments-before-redis-*` and `redis-originals`. If the files replace a store that you no \
              longer need, start once with the variable ARYAVARTH_KEEP_REPLACED_DATA=no, which removes \
              that store before the load"
         }
-        "OOM" => "give the server more memory",
+        ErrorKind::OutOfMemory => "give the server more memory",
         _ => WAYS_OUT,
     }
 }

@@ -42,7 +42,7 @@ mod verdict;
 
 pub(crate) use append_only::{AppendOnly, Appended};
 pub(crate) use applier::{
-    Applier, Destination, Refused, cause_of, commands_for, first_error, is_lasting, spools_in,
+    Applier, Destination, Refused, commands_for, first_error, is_lasting, spools_in,
 };
 pub(crate) use dump::{Basis, Dump, Survey, has_snapshot_ended};
 pub(crate) use found::{Choice, Found, find};

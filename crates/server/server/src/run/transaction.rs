@@ -358,7 +358,9 @@ fn run_each(
 fn is_ended_by(error: &CommandError, transaction: &Transaction, session: &Session) -> bool {
     match error {
         // A file or a source has acknowledged the other writes. The replay reports this error.
-        CommandError::Limit(_) => !session.sender().is_trusted() || error.is_panic(),
+        CommandError::Limit(_) | CommandError::SearchTimeout(_) | CommandError::SearchMemory(_) => {
+            !session.sender().is_trusted()
+        }
         // A corrupt record must not hide the other keys from a reader.
         CommandError::Store(_) => transaction.may_write(),
         error => error.undoes_unit(),

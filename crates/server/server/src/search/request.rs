@@ -16,8 +16,8 @@ use aryavarth_base::containment::contain;
 use aryavarth_indexer::{Call, Definition, Running, command_error};
 use aryavarth_keyspace::error::{CommandError, CommandResult, NO_MEMORY};
 use aryavarth_keyspace::handles::copies::OVERHEAD;
-use aryavarth_query::{Defaults, Expansion, Found, Host, Part, Request};
-use aryavarth_resp::{Args, Command, OwnedRequest, Reply, Value, cmd};
+use aryavarth_query::{Defaults, Expansion, Found, Host, Part, Request, SearchError};
+use aryavarth_resp::{Args, Command, ErrorKind, ErrorReply, OwnedRequest, Reply, Value, cmd};
 use aryavarth_topology::Database;
 use aryavarth_types::catalog;
 
@@ -187,13 +187,23 @@ pub(crate) fn ask_shards(
         let replies = leaders.ask_each_once(&command, Database::FIRST);
         host.check().map_err(command_error)?;
         let replies = replies.map_err(|why| CommandError::new(format!("CLUSTERDOWN {why}")))?;
-        let failure =
-            |it: &Value| if let Value::Error(text) = it { Some(text.to_string()) } else { None };
-        let Some(text) = replies.iter().find_map(failure) else { return Ok(Some(replies)) };
-        let is_passing = ["TRYAGAIN", "CLUSTERDOWN"].iter().any(|code| text.starts_with(code));
+        let failure = replies.iter().find(|reply| matches!(reply, Value::Error(_)));
+        let Some(Value::Error(error)) = failure else { return Ok(Some(replies)) };
+        let is_passing = matches!(error.kind(), ErrorKind::TryAgain | ErrorKind::ClusterDown);
         if !is_passing || clock::monotonic() > deadline {
-            return Err(CommandError::new(text));
+            return Err(error_of_shard(error));
         }
         std::thread::sleep(RETRY_DELAY);
+    }
+}
+
+/// Converts the error reply of another node into the error that a local search would have returned.
+fn error_of_shard(error: &ErrorReply) -> CommandError {
+    let text = error.to_string();
+    match error.kind() {
+        ErrorKind::OutOfMemory => CommandError::SearchMemory(text.into()),
+        // As in Redis, the reply for a timeout has no error code.
+        _ if text == SearchError::Timeout.to_string() => CommandError::SearchTimeout(text.into()),
+        _ => CommandError::new(text),
     }
 }

@@ -8,7 +8,7 @@ use aryavarth_connections::net::handle::{JobDone, Message};
 use aryavarth_connections::net::socket::Socket;
 use aryavarth_connections::stats::{Awaited, Unfinished};
 use aryavarth_keyspace::error::WRONG_LENGTH;
-use aryavarth_resp::{Reply, is_one_reply};
+use aryavarth_resp::{ErrorKind, Reply, is_one_reply};
 
 use super::connection::BlockedOn;
 use super::deliver::release_messages;
@@ -108,7 +108,9 @@ impl Worker {
             let protocol = connection.session.protocol();
             Reply::new(&mut done.reply, protocol).error(&WRONG_LENGTH.to_string());
         }
-        if connection.blocked_on == BlockedOn::Leader && done.reply.starts_with(b"-UNKNOWN ") {
+        if connection.blocked_on == BlockedOn::Leader
+            && ErrorKind::of_reply(&done.reply) == Some(ErrorKind::OutcomeUnknown)
+        {
             // Consumers of queues reconnect after the loss of a server, but an error may end them.
             connection.session.close();
             done.reply.clear();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aryavarth_resp::{Command, Value, cmd};
+use aryavarth_resp::{Command, ErrorReason, Value, cmd};
 use aryavarth_topology::status::ClusterStatus;
 
 use super::failure;
@@ -70,9 +70,7 @@ fn await_replicas(first: &Endpoint, count: usize) -> Result<()> {
 
 fn ask(node: &Endpoint, command: Command) -> Result<Value> {
     match node.connect()?.try_ask(&command, Effect::Reads)? {
-        Value::Error(error) if error.to_string().contains("cluster support disabled") => {
-            Err(no_node(node))
-        }
+        Value::Error(error) if error.reason() == ErrorReason::ClusterDisabled => Err(no_node(node)),
         Value::Error(error) => Err(failure(format!("[ERR] Node {}: {error}", node.address))),
         reply => Ok(reply),
     }

@@ -4,7 +4,7 @@ use std::slice;
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_client::Info;
-use aryavarth_resp::{Command, ErrorReply, Value, cmd};
+use aryavarth_resp::{Command, ErrorReason, ErrorReply, Value, cmd};
 use aryavarth_types::catalog::{Entry, IfExists, IndexEntry};
 use aryavarth_types::rdb;
 
@@ -38,10 +38,10 @@ pub fn indexes(link: &mut Link) -> Result<Vec<Entry>> {
 
 /// Adds an entry. A Redis gets an index as a library, as from an RDB file.
 pub(super) fn add(link: &mut Link, entry: &Entry, if_exists: IfExists) -> Result<Added> {
-    let is_conflict = |error: &ErrorReply| {
-        let text = error.to_string();
-        if_exists == IfExists::Refuse && text.ends_with("already exists")
-            || text.starts_with("ERR another index has the name")
+    let is_conflict = |error: &ErrorReply| match error.reason() {
+        ErrorReason::AlreadyExists => if_exists == IfExists::Refuse,
+        ErrorReason::IndexNameTaken => true,
+        _ => false,
     };
     if let Entry::Index(index) = entry {
         match link.ask_until_led(&index.command(if_exists), Effect::Writes)? {
@@ -85,5 +85,5 @@ fn dump_functions() -> Command {
 }
 
 fn is_unknown_command(error: &ErrorReply) -> bool {
-    error.to_string().starts_with("ERR unknown command")
+    error.reason() == ErrorReason::UnknownCommand
 }

@@ -10,7 +10,7 @@
 
 use std::collections::HashSet;
 
-use aryavarth_resp::{ErrorReply, Value, cmd};
+use aryavarth_resp::{ErrorKind, ErrorReply, Value, cmd};
 
 use super::cluster::Leaders;
 use super::link::{Effect, Link};
@@ -269,5 +269,5 @@ fn info(link: &mut Link, section: &str) -> Result<Option<String>> {
 }
 
 fn is_lasting(error: &ErrorReply) -> bool {
-    matches!(error.code(), "NOPERM" | "ERR")
+    matches!(error.kind(), ErrorKind::NoPermission | ErrorKind::Generic)
 }

@@ -1,7 +1,7 @@
 //! The leaders of a cluster's shards.
 
 use aryavarth_client::{Info, LeaderWait, NodeAddress, SlotRange};
-use aryavarth_resp::{Value, cmd};
+use aryavarth_resp::{ErrorKind, Value, cmd};
 use aryavarth_topology::Slot;
 
 use super::endpoint::Endpoint;
@@ -27,7 +27,9 @@ impl Leaders {
         let reply = ask_slots(link)?;
         let ranges = match &reply {
             Value::Array(_) => SlotRange::all(&reply),
-            Value::Error(error) if error.code() == "NOPERM" && is_of_cluster(link)? => {
+            Value::Error(error)
+                if error.kind() == ErrorKind::NoPermission && is_of_cluster(link)? =>
+            {
                 return Err(refusal(error, link.endpoint()));
             }
             _ => return Ok(None),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use aryavarth_client::{
     Connection, ConnectionError, Info, LeaderWait, Login, Moves, NodeAddress, Stream, moved_to,
 };
-use aryavarth_resp::{Command, ErrorReply, Value, cmd};
+use aryavarth_resp::{Command, ErrorReason, ErrorReply, Value, cmd};
 
 use super::dialect::{Dialect, complain};
 use super::endpoint::{Endpoint, OnClose, Protocol};
@@ -384,5 +384,5 @@ impl Link {
 
 /// Whether a command was not executed because its shard has no leader.
 fn lacks_leader(error: &ErrorReply) -> bool {
-    error.code() == "CLUSTERDOWN" && error.details().is_some_and(|it| it.starts_with("No leader"))
+    error.reason() == ErrorReason::NoLeader
 }

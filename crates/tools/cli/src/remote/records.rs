@@ -11,7 +11,7 @@
 //! users may read and not run transactions.
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
-use aryavarth_resp::{Command, Value, cmd};
+use aryavarth_resp::{Command, ErrorKind, Value, cmd};
 use aryavarth_types::{rdb, types};
 
 use super::link::{Effect, Link};
@@ -193,11 +193,13 @@ fn item(wanted: Wanted, reply: Value, lasting: Lasting, link: &Link) -> Result<I
     };
     let (value, kind) = match (reply, kind) {
         // The key has changed to another type since `TYPE`.
-        (Value::Error(error), Kind::String) if error.code() == "WRONGTYPE" => {
+        (Value::Error(error), Kind::String) if error.kind() == ErrorKind::WrongType => {
             return Ok(Item::Vanished(key));
         }
         // Some servers do not know `DUMP`, or do not permit it.
-        (Value::Error(error), Kind::Other(kind)) if matches!(error.code(), "ERR" | "NOPERM") => {
+        (Value::Error(error), Kind::Other(kind))
+            if matches!(error.kind(), ErrorKind::Generic | ErrorKind::NoPermission) =>
+        {
             return Ok(Item::Unreadable { key, kind });
         }
         (Value::Error(error), _) => return Err(refusal(&error, link.endpoint())),

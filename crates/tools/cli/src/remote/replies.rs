@@ -1,6 +1,6 @@
 //! Converts replies to values and failures.
 
-use aryavarth_resp::{ErrorReply, Value};
+use aryavarth_resp::{ErrorKind, ErrorReason, ErrorReply, Value};
 
 use super::endpoint::Endpoint;
 use crate::exit::Exit;
@@ -11,27 +11,30 @@ use crate::store::Refused;
 
 /// The failure for an error reply.
 pub fn refusal(error: &ErrorReply, endpoint: &Endpoint) -> Failure {
-    let exit = match error.code() {
-        "MISCONF" | "OOM" => Exit::DiskFull,
-        "READONLY" => Exit::Fenced,
-        "WRONGTYPE" => Exit::Input,
-        "CHANGESLOST" => Exit::ChangesLost,
-        "LOADING" | "BUSY" | "MASTERDOWN" | "CLUSTERDOWN" | "TRYAGAIN" | "MOVED" => {
-            Exit::Unreachable
-        }
+    let exit = match error.kind() {
+        ErrorKind::DiskFull | ErrorKind::OutOfMemory => Exit::DiskFull,
+        ErrorKind::ReadOnly => Exit::Fenced,
+        ErrorKind::WrongType => Exit::Input,
+        ErrorKind::ChangesLost => Exit::ChangesLost,
+        ErrorKind::Loading
+        | ErrorKind::Busy
+        | ErrorKind::MasterDown
+        | ErrorKind::ClusterDown
+        | ErrorKind::TryAgain
+        | ErrorKind::Moved => Exit::Unreachable,
         // The server does not know the outcome: it lost leadership after it had sent the write to
         // other nodes.
-        "UNKNOWN" => Exit::OutcomeUnknown,
+        ErrorKind::OutcomeUnknown => Exit::OutcomeUnknown,
         _ => Exit::Refused,
     };
     let failure = Failure::new(exit, format!("{} refused: {error}", endpoint.address));
-    match error.code() {
-        "NOAUTH" => failure.hinted(Exit::Refused, endpoint.login_advice()),
-        "MOVED" => failure.hinted(Exit::Unreachable, "the leader has changed meanwhile: try again"),
-        "WRONGTYPE" => {
+    match error.kind() {
+        ErrorKind::NoAuth => failure.hinted(Exit::Refused, endpoint.login_advice()),
+        ErrorKind::Moved => failure.hinted(Exit::Unreachable, "the leader has changed meanwhile: try again"),
+        ErrorKind::WrongType => {
             failure.hinted(Exit::Input, "the value is not a string; `get --json` prints it")
         }
-        _ if error.to_string().ends_with("bulk length") => failure.hinted(
+        _ if error.reason() == ErrorReason::RequestTooLarge => failure.hinted(
             Exit::Refused,
             "the request exceeds proto-max-bulk-len or max-arguments of the server: raise that setting",
         ),
@@ -66,7 +69,7 @@ fn is_about_record(error: &ErrorReply) -> bool {
     let is_about_command = ["unknown command", "syntax error", "wrong number"]
         .iter()
         .any(|it| details.starts_with(*it));
-    error.code() == "ERR" && !is_about_command
+    error.kind() == ErrorKind::Generic && !is_about_command
 }
 
 /// The failure for a reply of the wrong type.

@@ -13,7 +13,7 @@
 use std::collections::BTreeSet;
 
 use aryavarth_client::{RETRY_DELAY, moved_to};
-use aryavarth_resp::{ErrorReply, Value};
+use aryavarth_resp::{ErrorKind, ErrorReply, Value};
 use aryavarth_types::catalog::{Entry, IfExists};
 
 use super::cluster::Leaders;
@@ -187,5 +187,6 @@ impl ClusterIngest {
 
 /// Whether the write was not done and can be repeated.
 fn passes(error: &ErrorReply) -> bool {
-    moved_to(error).is_some() || matches!(error.code(), "TRYAGAIN" | "CLUSTERDOWN" | "LOADING")
+    moved_to(error).is_some()
+        || matches!(error.kind(), ErrorKind::TryAgain | ErrorKind::ClusterDown | ErrorKind::Loading)
 }

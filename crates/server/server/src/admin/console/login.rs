@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use aryavarth_acl::PasswordDigest;
 use aryavarth_base::clock;
-use aryavarth_resp::{Value, cmd};
+use aryavarth_resp::{ErrorKind, Value, cmd};
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
@@ -50,7 +50,7 @@ pub async fn log_in(
     let auth = cmd("AUTH").arg(&user).arg(&password);
     match connection::exchange(&server, &browser, None, &[auth], Effect::Reads).await?.first() {
         Some(reply) if reply.is_ok() => {}
-        Some(Value::Error(error)) if error.code() != "WRONGPASS" => {
+        Some(Value::Error(error)) if error.kind() != ErrorKind::WrongPassword => {
             return Err(Refusal::forbidden(error.to_string()));
         }
         _ => return Err(Refusal::forbidden("Wrong user or password.")),

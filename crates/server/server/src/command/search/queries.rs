@@ -7,7 +7,7 @@ use aryavarth_indexer::{Definition, answer_for, command_error};
 use aryavarth_keyspace::Sender;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_query::{
-    Defaults, Kind, Part, SearchError, write_field_list, write_rows, write_search, write_timed_out,
+    Defaults, Kind, Part, write_field_list, write_rows, write_search, write_timed_out,
 };
 use aryavarth_resp::{Args, OwnedRequest, Reply, Value};
 use aryavarth_search_index::{Counts, Info};
@@ -68,10 +68,8 @@ fn query(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         let words = search.words.args();
         let (request, running) = search.parse(words, server, defaults(server))?;
         let found = match search.find(server, (words, &request), &running) {
-            // The error may be that of another node, so only its text is known.
-            Err(error)
-                if server.config.current().search_on_timeout == OnTimeout::Return
-                    && error.to_string() == SearchError::Timeout.to_string() =>
+            Err(CommandError::SearchTimeout(_))
+                if server.config.current().search_on_timeout == OnTimeout::Return =>
             {
                 write_timed_out(&request, reply);
                 return Ok(());
@@ -121,8 +119,8 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         let Definition { name, schema, .. } = &*search.definition;
         match describe(search, server, reply) {
             // An operator needs the description most when an index of this node or another lacks memory.
-            Err(error) if error.to_string().starts_with("OOM ") => {
-                Info::of_empty(name, schema, &error.to_string(), reply.protocol()).write(reply);
+            Err(CommandError::SearchMemory(reason)) => {
+                Info::of_empty(name, schema, &reason, reply.protocol()).write(reply);
                 Ok(())
             }
             outcome => outcome,

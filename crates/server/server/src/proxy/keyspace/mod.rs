@@ -20,7 +20,7 @@ use aryavarth_keyspace::Sender;
 use aryavarth_keyspace::error::{CommandError, LONG_REPLY};
 use aryavarth_node::Member;
 use aryavarth_replication::Timeout;
-use aryavarth_resp::{OwnedRequest, Reply, cmd};
+use aryavarth_resp::{ErrorKind, OwnedRequest, Reply, cmd};
 use aryavarth_topology::{Database, NodeId};
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -146,7 +146,8 @@ impl KeyspaceRequest {
             while let Some((answer, shards)) = asked.next().await {
                 match answer {
                     Answer::Replies(bytes) if bytes.starts_with(b"-") => {
-                        may_have_run |= bytes.starts_with(b"-UNKNOWN ");
+                        may_have_run |=
+                            ErrorKind::of_reply(&bytes) == Some(ErrorKind::OutcomeUnknown);
                         failure = Some(error_of(&bytes));
                     }
                     Answer::Replies(bytes) if !charge.take(bytes.len()) => {
@@ -217,7 +218,7 @@ impl KeyspaceRequest {
         };
         match answer {
             // No script writes these replies, so their text is reliable.
-            Answer::Replies(bytes) if bytes.starts_with(b"-TRYAGAIN ") => {
+            Answer::Replies(bytes) if ErrorKind::of_reply(&bytes) == Some(ErrorKind::TryAgain) => {
                 Answer::Retry(String::new())
             }
             answer => answer,

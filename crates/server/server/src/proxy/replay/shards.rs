@@ -9,22 +9,21 @@ use std::io;
 use std::sync::Arc;
 
 use aryavarth_base::clock;
-use aryavarth_resp::{Args, Value, cmd};
+use aryavarth_resp::{Args, ErrorKind, Value, cmd};
 use aryavarth_topology::{Database, ShardId, Slot};
 use aryavarth_write_path::Commands;
 
 use super::leaders::{Leaders, TIMEOUT};
 use crate::proxy::{ForwardedRequests, Harm, forward};
-use crate::rdb_files::{
-    Destination, OwnConnection, Refused, cause_of, connect_to_self, first_error,
-};
+use crate::rdb_files::{Destination, OwnConnection, Refused, connect_to_self, first_error};
 use crate::server::Server;
 
 /// Maximum number of commands in a transaction, and of their bytes. A longer command is sent alone.
 const MAX_COMMANDS: usize = 1000;
 const MAX_BYTES: usize = 256 << 10;
 /// Codes of errors that another attempt may avoid. The commands had no effect.
-const PASSING: [&str; 4] = ["CLUSTERDOWN", "TRYAGAIN", "MOVED", "CROSSSLOT"];
+const PASSING: [ErrorKind; 4] =
+    [ErrorKind::ClusterDown, ErrorKind::TryAgain, ErrorKind::Moved, ErrorKind::CrossSlot];
 
 pub(super) struct Shards<'s> {
     server: &'s Arc<Server>,
@@ -226,8 +225,8 @@ fn transaction(database: Database, numbers: &[usize], units: &[Unit<'_>]) -> For
 fn passing_failure(reply: &Value) -> io::Result<Option<String>> {
     let Value::Error(error) = reply else { return Ok(None) };
     let text = error.to_string();
-    match cause_of(&text) {
-        "UNKNOWN" => Err(io::Error::other(text)),
+    match ErrorKind::of_cause(&text) {
+        ErrorKind::OutcomeUnknown => Err(io::Error::other(text)),
         cause => Ok(PASSING.contains(&cause).then_some(text)),
     }
 }

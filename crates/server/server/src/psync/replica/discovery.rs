@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aryavarth_client::{Connection, Info, NodeAddress, SlotRange};
-use aryavarth_resp::{Value, cmd};
+use aryavarth_resp::{ErrorKind, Value, cmd};
 use aryavarth_settings::Config;
 use aryavarth_topology::Slot;
 
@@ -137,11 +137,17 @@ impl Contact {
         // A Sentinel may need no password, although its master does.
         let login = link::login(config).map(|login| self.connection.ask(&login)).transpose()?;
         match (self.connection.ask(&cmd("INFO"))?, login) {
-            (Value::Error(error), Some(Value::Error(refusal))) if error.code() == "NOAUTH" => {
+            (Value::Error(error), Some(Value::Error(refusal)))
+                if error.kind() == ErrorKind::NoAuth =>
+            {
                 Err(link::refused(&refusal.to_string()))
             }
-            (Value::Error(error), _) if error.code() == "NOAUTH" => Err(link::needs_password()),
-            (Value::Error(error), _) if matches!(error.code(), "NOPERM" | "ERR") => {
+            (Value::Error(error), _) if error.kind() == ErrorKind::NoAuth => {
+                Err(link::needs_password())
+            }
+            (Value::Error(error), _)
+                if matches!(error.kind(), ErrorKind::NoPermission | ErrorKind::Generic) =>
+            {
                 tracing::warn!(%error, "the source refuses INFO: it is followed as a single Redis");
                 Ok(Info::default())
             }

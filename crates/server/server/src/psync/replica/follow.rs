@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use aryavarth::Term;
 use aryavarth_client::{ConnectionError, RdbLength};
+use aryavarth_resp::ErrorKind;
 use aryavarth_settings::{LiveConfig, Switch};
 use aryavarth_topology::{Database, group_name};
 use aryavarth_types::append_only::CommandsError;
@@ -23,7 +24,7 @@ use super::{LinkState, Master, cluster_mark, snapshot};
 use crate::proxy::replay::{self, Duty};
 use crate::proxy::replicated::SHARD;
 use crate::psync::position::{Fit, Position};
-use crate::rdb_files::{Flushes, Refused, cause_of};
+use crate::rdb_files::{Flushes, Refused};
 use crate::server::Server;
 
 /// Time between two attempts to connect.
@@ -87,12 +88,12 @@ impl From<CommandsError> for Failure {
 
 /// Whether an error says that the disk is full.
 pub(super) fn is_disk_full(error: &str) -> bool {
-    cause_of(error) == "MISCONF"
+    ErrorKind::of_cause(error) == ErrorKind::DiskFull
 }
 
 /// Whether an error says that the disk or the index is full. A source is never refused for `maxmemory`.
 pub(super) fn lacks_room(error: &str) -> bool {
-    is_disk_full(error) || cause_of(error) == "OOM"
+    is_disk_full(error) || ErrorKind::of_cause(error) == ErrorKind::OutOfMemory
 }
 
 /// Follows one master.
@@ -134,9 +135,9 @@ pub(super) fn check_flush(
     let unknown = |error| Failure::Differs(format!("its commands were not applied: {error}"));
     // The first refusal counts, as it causes the later ones.
     for refused in outcome.map_err(unknown)? {
-        match cause_of(&refused.error) {
+        match ErrorKind::of_cause(&refused.error) {
             _ if refused.is_lasting() => check(config, &[refused])?,
-            "UNKNOWN" => return Err(unknown(io::Error::other(refused.error))),
+            ErrorKind::OutcomeUnknown => return Err(unknown(io::Error::other(refused.error))),
             _ => return Err(Failure::Unable(refused.error)),
         }
     }

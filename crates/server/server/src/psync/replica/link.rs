@@ -15,7 +15,7 @@ use std::time::Duration;
 use aryavarth_base::clock;
 use aryavarth_client::{Connection, Login, RdbLength};
 use aryavarth_connections::stats::ReplicationStats;
-use aryavarth_resp::{Command, cmd};
+use aryavarth_resp::{Command, ErrorKind as ReplyErrorKind, cmd};
 use aryavarth_settings::Config;
 
 use super::expiry::Pace;
@@ -205,7 +205,7 @@ impl Conversation for Input {
             if reply.starts_with('-') {
                 return Err(refused(&reply));
             }
-        } else if pong.starts_with("-NOAUTH") {
+        } else if ReplyErrorKind::of_reply(pong.as_bytes()) == Some(ReplyErrorKind::NoAuth) {
             return Err(needs_password());
         } else if pong.starts_with('-') {
             return Err(refused(&pong));

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use aryavarth_backup::{OneOff, Pieces};
 use aryavarth_client::NodeAddress;
-use aryavarth_resp::{Value, cmd};
+use aryavarth_resp::{ErrorKind, Value, cmd};
 use aryavarth_topology::status::ClusterStatus;
 use parking_lot::Mutex;
 
@@ -126,7 +126,7 @@ impl Reader<'_> {
                 match link.reply(Effect::Reads)? {
                     Value::Integer(keys) => break keys.unsigned_abs(),
                     Value::Array(part) => size.bytes += self.add(part, &mut pieces, &link)?,
-                    Value::Error(error) if error.code() == "SNAPSHOTENDED" => {
+                    Value::Error(error) if error.kind() == ErrorKind::SnapshotEnded => {
                         *self.next_basis.lock() = Basis::Copy;
                         return Err(Failure::new(Exit::Unreachable, error.to_string()));
                     }

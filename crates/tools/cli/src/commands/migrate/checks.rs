@@ -1,6 +1,6 @@
 //! Finds what the new server cannot take over, before anything is changed.
 
-use aryavarth_resp::{Value, cmd};
+use aryavarth_resp::{ErrorReason, Value, cmd};
 use aryavarth_topology::Mode;
 use aryavarth_types::types::ValueType;
 use indicatif::HumanBytes;
@@ -131,8 +131,14 @@ impl KeySearch {
         let modules = link.try_ask(&cmd("MODULE").arg("LIST"), Effect::Reads)?;
         // Redis 8.8 has arrays without a module.
         let arrays = link.try_ask(&cmd("ACL").arg("CAT").arg("array"), Effect::Reads)?;
-        let may_have_other_types = !matches!(modules, Value::Array(list) if list.is_empty())
-            || !matches!(arrays, Value::Error(error) if error.to_string().contains("nknown"));
+        let lacks_arrays = match arrays {
+            Value::Error(error) => {
+                matches!(error.reason(), ErrorReason::UnknownCommand | ErrorReason::UnknownWord)
+            }
+            _ => false,
+        };
+        let may_have_other_types =
+            !matches!(modules, Value::Array(list) if list.is_empty()) || !lacks_arrays;
         let mut pages = Pages::of(Selection::default());
         while let Some(keys) = pages.next(link)? {
             let mut types = if may_have_other_types { types(link, &keys)? } else { Vec::new() };

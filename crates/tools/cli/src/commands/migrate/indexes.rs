@@ -1,7 +1,7 @@
 //! Checks the search indexes before and after a move. The new server itself takes them over.
 
 use aryavarth_client::SearchIndex;
-use aryavarth_resp::{Command, Value, cmd};
+use aryavarth_resp::{Command, ErrorReason, Value, cmd};
 
 use super::POLL_INTERVAL;
 use super::losses::EXAMPLES;
@@ -10,9 +10,6 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::output::{Style, counted};
 use crate::remote::{Effect, Link, ServerKind, search_indexes};
-
-/// A part of the error with which a server answers while it builds an index.
-const BUILDING: &str = "is being built";
 
 /// Describes the indexes that the target cannot create. `None` if there are none.
 pub(super) fn refused(source: &mut Source, target: &mut Target) -> Result<Option<String>> {
@@ -78,9 +75,11 @@ fn built(link: &mut Link, name: &[u8]) -> Result<std::result::Result<SearchIndex
     // A server waits for the index before it answers.
     link.set_timeout(None);
     loop {
-        match SearchIndex::of_info(&link.try_ask(&cmd("FT.INFO").arg(name), Effect::Reads)?) {
-            Err(why) if why.contains(BUILDING) => std::thread::sleep(POLL_INTERVAL),
-            outcome => return Ok(outcome),
+        match link.try_ask(&cmd("FT.INFO").arg(name), Effect::Reads)? {
+            Value::Error(error) if error.reason() == ErrorReason::IndexBuilding => {
+                std::thread::sleep(POLL_INTERVAL)
+            }
+            info => return Ok(SearchIndex::of_info(&info)),
         }
     }
 }

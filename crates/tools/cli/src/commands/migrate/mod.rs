@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use aryavarth::disk::{Disk, OsDisk};
 use aryavarth_client::Info;
-use aryavarth_resp::{Command, cmd};
+use aryavarth_resp::{Command, ErrorKind, cmd};
 use serde_json::json;
 
 use self::servers::{Source, Target};
@@ -133,9 +133,9 @@ fn await_snapshot(target: &mut Target) -> Result<Info> {
 
 /// Whether to give up on a target that has loaded nothing for this long, and reports this error.
 fn is_final(error: Option<&str>, failing_for: Duration) -> bool {
-    let timeout = |error: &str| match error.starts_with("TRYAGAIN") {
-        true => ELECTED_WITHIN,
-        false => FAILED_AFTER,
+    let timeout = |error: &str| match ErrorKind::of(error) {
+        ErrorKind::TryAgain => ELECTED_WITHIN,
+        _ => FAILED_AFTER,
     };
     error.is_some_and(|error| failing_for >= timeout(error))
 }

@@ -1,0 +1,166 @@
+//! Classifies the error replies of another server, so that callers can match on enums instead of text.
+//!
+//! The first word of an error reply is its code, which [`ErrorKind`] represents. Redis uses the same
+//! code for many unrelated errors, so [`ErrorReason`] also recognizes a few of them by their wording.
+//!
+//! A Lua script can return any error, even after it has written. The classification therefore proves
+//! nothing about the effects of a request that may have run a script.
+
+use crate::ErrorReply;
+
+/// The code with which an error reply begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ErrorKind {
+    /// The error has no more specific code.
+    Generic,
+    /// A long-running script blocks the server.
+    Busy,
+    /// The change stream no longer has the requested position.
+    ChangesLost,
+    /// The shard has no leader, or the node belongs to no cluster.
+    ClusterDown,
+    /// The keys of the request belong to different slots.
+    CrossSlot,
+    /// The server could not read or write its files.
+    Io,
+    /// The server is loading its data, or building a search index.
+    Loading,
+    /// A replica has lost its primary.
+    MasterDown,
+    /// The server cannot persist writes, usually because its disk is full.
+    DiskFull,
+    /// Another node serves the slot.
+    Moved,
+    /// The client has to log in first.
+    NoAuth,
+    /// The user lacks a permission.
+    NoPermission,
+    /// Too few replicas are connected to accept a write.
+    NoReplicas,
+    /// The data or an index exceeds its memory limit.
+    OutOfMemory,
+    /// The server accepts no writes.
+    ReadOnly,
+    /// The snapshot that the client was reading has been released.
+    SnapshotEnded,
+    /// The request had no effect and may succeed later.
+    TryAgain,
+    /// The server does not know whether the write has taken effect.
+    OutcomeUnknown,
+    /// The user name or the password is wrong.
+    WrongPassword,
+    /// The key holds a value of a different type.
+    WrongType,
+    /// The code is missing, or no caller needs to distinguish it.
+    Other,
+}
+
+impl ErrorKind {
+    /// Classifies the text of an error, without the `-` that precedes it in the protocol.
+    pub fn of(text: impl AsRef<[u8]>) -> ErrorKind {
+        match text.as_ref().split(|byte| *byte == b' ').next().unwrap_or_default() {
+            b"ERR" => ErrorKind::Generic,
+            b"BUSY" => ErrorKind::Busy,
+            b"CHANGESLOST" => ErrorKind::ChangesLost,
+            b"CLUSTERDOWN" => ErrorKind::ClusterDown,
+            b"CROSSSLOT" => ErrorKind::CrossSlot,
+            b"IOERR" => ErrorKind::Io,
+            b"LOADING" => ErrorKind::Loading,
+            b"MASTERDOWN" => ErrorKind::MasterDown,
+            b"MISCONF" => ErrorKind::DiskFull,
+            b"MOVED" => ErrorKind::Moved,
+            b"NOAUTH" => ErrorKind::NoAuth,
+            b"NOPERM" => ErrorKind::NoPermission,
+            b"NOREPLICAS" => ErrorKind::NoReplicas,
+            b"OOM" => ErrorKind::OutOfMemory,
+            b"READONLY" => ErrorKind::ReadOnly,
+            b"SNAPSHOTENDED" => ErrorKind::SnapshotEnded,
+            b"TRYAGAIN" => ErrorKind::TryAgain,
+            b"UNKNOWN" => ErrorKind::OutcomeUnknown,
+            b"WRONGPASS" => ErrorKind::WrongPassword,
+            b"WRONGTYPE" => ErrorKind::WrongType,
+            _ => ErrorKind::Other,
+        }
+    }
+
+    /// Classifies an encoded reply. Returns `None` if the reply is not an error.
+    pub fn of_reply(reply: &[u8]) -> Option<ErrorKind> {
+        reply.strip_prefix(b"-").map(ErrorKind::of)
+    }
+
+    /// Classifies the text of an error. If it reports a discarded transaction, classifies the error
+    /// that caused the transaction to be discarded.
+    pub fn of_cause(text: &str) -> ErrorKind {
+        let cause = text.strip_prefix("EXECABORT Transaction discarded because of: ");
+        ErrorKind::of(cause.unwrap_or(text))
+    }
+}
+
+/// An error that has no code of its own, and can only be recognized by its wording.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ErrorReason {
+    /// The server does not have the command.
+    UnknownCommand,
+    /// The command did not run because its shard has no leader.
+    NoLeader,
+    /// The name of a search index is in use by a different index.
+    IndexNameTaken,
+    /// The library, function or search index exists already.
+    AlreadyExists,
+    /// An argument is too long, or the request has too many arguments.
+    RequestTooLarge,
+    /// The search index does not cover all keys yet.
+    IndexBuilding,
+    /// The server does not run in cluster mode.
+    ClusterDisabled,
+    /// The server reports some other word of the request as unknown, such as an ACL category.
+    UnknownWord,
+    /// No caller needs to distinguish the error.
+    Other,
+}
+
+impl ErrorReply {
+    /// Classifies the error by its code.
+    pub fn kind(&self) -> ErrorKind {
+        ErrorKind::of(self.code())
+    }
+
+    /// Classifies the error by its wording. Prefer [`kind`](Self::kind) where the code is enough.
+    pub fn reason(&self) -> ErrorReason {
+        match self.to_string() {
+            text if text.starts_with("ERR unknown command") => ErrorReason::UnknownCommand,
+            text if text.starts_with("CLUSTERDOWN No leader") => ErrorReason::NoLeader,
+            text if text.starts_with("ERR another index has the name") => {
+                ErrorReason::IndexNameTaken
+            }
+            text if text.ends_with("already exists") => ErrorReason::AlreadyExists,
+            text if text.ends_with("bulk length") => ErrorReason::RequestTooLarge,
+            text if text.contains("is being built") => ErrorReason::IndexBuilding,
+            text if text.contains("cluster support disabled") => ErrorReason::ClusterDisabled,
+            text if text.contains("unknown") || text.contains("Unknown") => {
+                ErrorReason::UnknownWord
+            }
+            _ => ErrorReason::Other,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_whole_first_word_of_an_error_is_its_code() {
+        assert_eq!(ErrorKind::of("BUSY running a script"), ErrorKind::Busy);
+        assert_eq!(ErrorKind::of("BUSYKEY the key exists"), ErrorKind::Other);
+        assert_eq!(ErrorKind::of_reply(b"-OOM no memory\r\n"), Some(ErrorKind::OutOfMemory));
+        assert_eq!(ErrorKind::of_reply(b"+OOM no memory\r\n"), None);
+    }
+
+    #[test]
+    fn the_cause_of_a_discarded_transaction_is_the_nested_error() {
+        let text = "EXECABORT Transaction discarded because of: MISCONF the disk is full";
+        assert_eq!(ErrorKind::of(text), ErrorKind::Other);
+        assert_eq!(ErrorKind::of_cause(text), ErrorKind::DiskFull);
+    }
+}
