@@ -70,13 +70,13 @@ use aryavarth_write_path::TouchedQueues;
 use mio::{Events, Poll, Token};
 
 use self::accept::Acceptor;
-use self::connection::{Arrived, BlockedOn, Connection, MAX_UNKNOWN_INPUT, READ};
+use self::connection::{Arrived, Connection, MAX_UNKNOWN_INPUT, READ};
 use self::connections::Connections;
 use self::deliver::Deliveries;
 use self::ready::Weight;
 use self::requests::evaluate;
 use self::subscriptions::SubscriptionCheck;
-use crate::dispatch::Obstacle;
+use crate::dispatch::Wait;
 use crate::error::{Error, Result};
 use crate::jobs::Fetches;
 use crate::run::Turn;
@@ -220,14 +220,8 @@ impl Worker {
             return Duration::ZERO;
         }
         let now = clock::monotonic();
-        let until = |token: &usize| match slab.get(*token).map(|c| c.blocked_on) {
-            Some(
-                BlockedOn::Until(moment)
-                | BlockedOn::Pause(moment)
-                | BlockedOn::Obstacle(Obstacle::NoRoute { until: moment, .. }),
-            ) => Some(moment.saturating_sub(now)),
-            _ => None,
-        };
+        let until =
+            |token: &usize| Some(slab.get(*token)?.blocked_on?.deadline()?.saturating_sub(now));
         let key_deadline = key_deadlines.first().map(|(moment, _)| moment.saturating_sub(now));
         let waits = self.blocked.iter().filter_map(until).chain(key_deadline);
         waits.min().unwrap_or(TICK).min(TICK)
@@ -352,7 +346,7 @@ impl Worker {
     /// Reads requests, and evaluates those that are complete. Returns how many bytes it has read.
     fn serve(&mut self, token: usize, now: Duration) -> usize {
         let connection = &mut self.connections.slab[token];
-        if connection.blocked_on == BlockedOn::Tunnel {
+        if matches!(connection.blocked_on, Some(Wait::Tunnel)) {
             let received = connection.pass_requests(&mut self.scratch);
             self.note_received(token, received, now);
             return received;
@@ -367,10 +361,7 @@ impl Worker {
             }
             return received;
         }
-        if connection.blocked_on != BlockedOn::Nothing
-            || connection.session.is_closing()
-            || connection.ended
-        {
+        if connection.blocked_on.is_some() || connection.session.is_closing() || connection.ended {
             return 0;
         }
         // After `CLIENT KILL`, no further request of the client may run.
@@ -450,14 +441,13 @@ impl Worker {
         }
         match connection.blocked_on {
             _ if connection.is_orphaned() => connection.close_after_replies(),
-            BlockedOn::Until(_) | BlockedOn::Pause(_) | BlockedOn::Obstacle(_) => {
-                self.blocked.push(token)
-            }
-            BlockedOn::Keys(Some(moment)) => _ = connections.key_deadlines.insert((moment, token)),
-            BlockedOn::Tunnel => connections.list(token),
+            Some(wait) if wait.is_polled() => self.blocked.push(token),
+            Some(Wait::Keys(Some(moment))) => _ = connections.key_deadlines.insert((moment, token)),
+            Some(Wait::Tunnel) => connections.list(token),
             // An incomplete request waits for an event.
-            BlockedOn::Nothing
-                if connection.readable && !connection.session.is_closing() && !connection.ended =>
+            None if connection.readable
+                && !connection.session.is_closing()
+                && !connection.ended =>
             {
                 connections.list(token);
             }
@@ -470,20 +460,14 @@ impl Worker {
         if self.blocked.is_empty() {
             return;
         }
-        let paused = self.server.clients.pause().is_on();
         for token in std::mem::take(&mut self.blocked) {
             let Some(connection) = self.connections.slab.get_mut(token) else { continue };
-            let over = match connection.blocked_on {
-                BlockedOn::Until(moment) => moment <= now,
-                BlockedOn::Pause(moment) => moment <= now || !paused,
-                BlockedOn::Obstacle(obstacle) => {
-                    obstacle.is_gone(&self.server, &self.connections.handle)
-                }
-                _ => continue,
+            let Some(wait) = connection.blocked_on.filter(|wait| wait.is_polled()) else {
+                continue;
             };
-            if over {
+            if wait.is_over(&self.server, &self.connections.handle, now) {
                 if !connection.is_orphaned() {
-                    connection.blocked_on = BlockedOn::Nothing;
+                    connection.blocked_on = None;
                 }
                 connection.readable = true;
                 self.connections.list(token);

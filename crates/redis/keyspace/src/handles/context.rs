@@ -9,6 +9,8 @@
 //! A command must see uncommitted effects if it writes, if it is part of a transaction, or if its
 //! connection has a reply that waits for a batch. Its reply then waits for these effects, too.
 
+use std::time::Duration;
+
 use aryavarth::{
     Effect, EntryRef, Keyspace, KeyspaceNumber, Operation, Sequence, UnixMillis, ValueTag,
 };
@@ -101,11 +103,31 @@ pub type Handler = fn(&mut Context<'_, '_>, Args<'_>, &mut Reply<'_>) -> Command
 /// Long work for another thread. It writes the reply.
 pub type Job = Box<dyn FnOnce(&Data, &mut Reply<'_>) -> CommandResult + Send>;
 
-/// What a command has left for later, instead of a reply.
-pub enum Deferred {
-    Job(Job),
+/// The work that a command leaves unfinished when its handler returns. Its connection waits for it.
+///
+/// `J` is the type of a job. The server has its own, whose jobs can reach more than the data.
+pub enum Deferred<J = Job> {
+    /// A job has to run on another thread, and writes the reply.
+    Job(J),
+    /// An asynchronous task is running already, and writes the reply.
+    Task,
+    /// The reply is written, but the connection stays blocked until this monotonic time.
+    Until(Duration),
     /// The command runs again after a write to one of its keys.
     Keys(Box<AwaitedKeys>),
+}
+
+impl<J> Deferred<J> {
+    /// Converts the job, if the deferred work is one.
+    #[cold]
+    pub fn map_job<T>(self, convert: impl FnOnce(J) -> T) -> Deferred<T> {
+        match self {
+            Deferred::Job(job) => Deferred::Job(convert(job)),
+            Deferred::Task => Deferred::Task,
+            Deferred::Until(until) => Deferred::Until(until),
+            Deferred::Keys(keys) => Deferred::Keys(keys),
+        }
+    }
 }
 
 /// The state of one call of a command. The server reads it afterwards.

@@ -15,7 +15,7 @@ use std::time::Duration;
 use aryavarth_acl::spec::arg;
 use aryavarth_base::clock;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
-use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::handles::context::{Deferred, Mode};
 use aryavarth_keyspace::handles::waiting::BlockTimeout;
 use aryavarth_node::Clustered;
 use aryavarth_resp::{Args, Reply};
@@ -23,8 +23,8 @@ use aryavarth_resp::{Args, Reply};
 use crate::command::Command;
 use crate::psync::primary::feed::Wait;
 use crate::psync::primary::upkeep;
+use crate::run::ServerContext;
 use crate::run::earlier_writes::{Copies, EarlierWrites, Mark};
-use crate::run::{After, ServerContext};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("wait", wait)
@@ -93,7 +93,7 @@ fn wait_for_replicas(
         return Ok(());
     }
     upkeep::start(cx.server()).map_err(CommandError::because)?;
-    cx.after = After::Task;
+    cx.after = Some(Deferred::Task);
     cx.session.client().begin_replica_wait(longest);
     feed.add_wait(Wait {
         client: Arc::clone(cx.session.client()),
@@ -180,7 +180,7 @@ fn answer_later(
     timeout: Option<Duration>,
     reply: impl Future<Output = Vec<u8>> + Send + 'static,
 ) {
-    cx.after = After::Task;
+    cx.after = Some(Deferred::Task);
     cx.session.client().begin_replica_wait(timeout);
     let worker = cx.turn.worker();
     let jobs = &cx.server().jobs;

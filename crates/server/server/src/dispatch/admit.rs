@@ -15,8 +15,8 @@ use aryavarth_keyspace::handles::copies::LONG_WRITE;
 use aryavarth_lua::Script;
 use aryavarth_resp::{Args, Reply};
 
-use super::evaluate::{Halt, Wait};
-use super::obstacle::Obstacle;
+use super::evaluate::Halt;
+use super::wait::Wait;
 use crate::command::{Registered, pubsub};
 use crate::run::Turn;
 
@@ -70,7 +70,7 @@ impl Turn<'_> {
             }
         }
         if spec.flags.contains(Flags::PUBSUB) && server.notifier.is_congested() {
-            return Err(Obstacle::Messages.into());
+            return Err(Wait::Messages.into());
         }
         if session.is_receiver()
             && let Some(error) = pubsub::refusal(session, spec)
@@ -109,7 +109,7 @@ impl Turn<'_> {
             return if is_refused { Err(data.refusal().into()) } else { Ok(()) };
         }
         match data.storing_since(self.read_at) {
-            Storing::Waiting => Err(Obstacle::Eviction { arrived: self.read_at }.into()),
+            Storing::Waiting => Err(Wait::Eviction { arrived: self.read_at }.into()),
             Storing::Refused if is_refusable => Err(data.refusal().into()),
             Storing::Refused | Storing::Allowed => Ok(()),
         }

@@ -7,15 +7,15 @@ use aryavarth_connections::session::Session;
 use aryavarth_connections::session::waiting::{Leading, NeededLeadership};
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::LOST;
+use aryavarth_keyspace::handles::context::Deferred;
 use aryavarth_node::Clustered;
 use aryavarth_settings::Reads;
 use aryavarth_write_path::{BatchId, QueueId};
 
-use super::evaluate::Wait;
 use super::lock::Place;
 use super::route::{Route, RoutedRequest, retry_soon};
+use super::wait::Wait;
 use crate::jobs::Job;
-use crate::run::After;
 
 /// Whether the reply of a command may be sent.
 pub(crate) enum Confirmed {
@@ -32,13 +32,13 @@ impl RoutedRequest<'_, '_> {
         &mut self,
         place: Place,
         depends: Option<BatchId>,
-        after: &After,
+        after: Option<&Deferred<Job>>,
     ) -> Confirmed {
         match depends {
             // It cannot be undone. The subscription ends if another node leads now.
             None if self.spec.subscribes => Confirmed::Yes,
             // The job has the transaction, and confirms the leadership itself.
-            _ if self.spec.special == Special::Exec && matches!(after, After::Job(_)) => {
+            _ if self.spec.special == Special::Exec && matches!(after, Some(Deferred::Job(_))) => {
                 Confirmed::Yes
             }
             None => self.confirm(place.needed),

@@ -25,14 +25,12 @@
 //!
 //! A new feature joins one stage, and does not change this file.
 
-use std::time::Duration;
-
 use aryavarth_connections::net::Output;
 use aryavarth_connections::session::Session;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_resp::Args;
 
-use super::obstacle::Obstacle;
+use super::wait::Wait;
 use crate::command::Registered;
 use crate::command::lookup::resolve;
 use crate::run::Turn;
@@ -95,27 +93,6 @@ pub enum Flow {
     Blocked(Wait),
 }
 
-/// What a connection waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wait {
-    /// The end of its job.
-    Job,
-    /// The records that its request has missed. The caller [takes](Turn::take_misses) and fetches them.
-    Disk,
-    /// This moment of the monotonic clock.
-    Until(Duration),
-    /// The end of an obstacle, which wakes the worker.
-    Obstacle(Obstacle),
-    /// The end of `CLIENT PAUSE`: this moment, or earlier.
-    Pause(Duration),
-    /// A write to one of its keys, until this moment of the monotonic clock.
-    Keys(Option<Duration>),
-    /// The leader of its keys' shard, where the command may wait for a write.
-    Leader,
-    /// The end of the tunnel through which the leader serves the connection from now on.
-    Tunnel,
-}
-
 /// Why a request does not reach the next stage.
 pub(super) enum Halt {
     /// It waits, or the stage has answered or forwarded it.
@@ -127,12 +104,6 @@ pub(super) enum Halt {
 impl From<Wait> for Halt {
     fn from(wait: Wait) -> Halt {
         Halt::Flow(Flow::Retry(wait))
-    }
-}
-
-impl From<Obstacle> for Halt {
-    fn from(obstacle: Obstacle) -> Halt {
-        Wait::Obstacle(obstacle).into()
     }
 }
 

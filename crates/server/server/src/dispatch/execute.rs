@@ -8,18 +8,18 @@ use aryavarth_connections::session::waiting::NeededLeadership;
 use aryavarth_connections::stats::{Kind, Outcome};
 use aryavarth_keyspace::error::{CommandError, LOST, Needs};
 use aryavarth_keyspace::handles::access::Source;
-use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::handles::context::{Deferred, Mode};
 use aryavarth_resp::{Args, Protocol, Reply};
 use aryavarth_write_path::BatchId;
 
 use super::confirm::Confirmed;
-use super::evaluate::{Halt, Wait};
+use super::evaluate::Halt;
 use super::lock::Place;
-use super::obstacle::Obstacle;
 use super::route::RoutedRequest;
+use super::wait::Wait;
 use crate::command::Registered;
-use crate::jobs::Class;
-use crate::run::{After, Handler, ServerContext, Turn, corruption, timing, transaction};
+use crate::jobs::{Class, Job};
+use crate::run::{Handler, ServerContext, Turn, corruption, timing, transaction};
 
 /// A request that has run on its worker for the last time.
 pub(super) struct Ran {
@@ -28,7 +28,7 @@ pub(super) struct Ran {
     pub start: usize,
     /// The batch that must be committed before the reply is sent.
     pub depends: Option<BatchId>,
-    pub after: After,
+    pub after: Option<Deferred<Job>>,
     pub outcome: Outcome,
     pub kind: Option<Kind>,
     /// For a transaction, the class of its job.
@@ -73,8 +73,8 @@ impl Turn<'_> {
         let depends = context.call.depends;
         let after = match context.after {
             // A transaction of an operator may itself wait for a replacement.
-            After::Job(job) if !matches!(class, Some(Class::Administration)) => {
-                After::Job(self.pin_view(session, spec, job))
+            Some(Deferred::Job(job)) if !matches!(class, Some(Class::Administration)) => {
+                Some(Deferred::Job(self.pin_view(session, spec, job)))
             }
             after => after,
         };
@@ -85,7 +85,7 @@ impl Turn<'_> {
         }
         // No step of a replacement has run while a writer held its queue.
         if !place.is_writer
-            && !matches!(after, After::Task)
+            && !matches!(after, Some(Deferred::Task))
             && self.has_outdated_view(session, spec)
         {
             self.discard_run(session, output, start);
@@ -96,8 +96,11 @@ impl Turn<'_> {
             result = session.end_with_long_reply();
         }
         if place.needed != NeededLeadership::None {
-            match RoutedRequest::new(self, session, spec, args).confirm_run(place, depends, &after)
-            {
+            match RoutedRequest::new(self, session, spec, args).confirm_run(
+                place,
+                depends,
+                after.as_ref(),
+            ) {
                 Confirmed::Yes => {}
                 Confirmed::Later(wait) => {
                     self.discard_run(session, output, start);
@@ -201,7 +204,7 @@ fn provide(needs: Needs, session: &mut Session) -> Wait {
         Needs::BlockingReads | Needs::OtherThread => session.waiting_mut().end_attempts(),
         Needs::RecordsLock => session.waiting_mut().require_records_lock(),
         Needs::NextTurn => {}
-        Needs::Catalog => return Wait::Obstacle(Obstacle::Catalog),
+        Needs::Catalog => return Wait::Catalog,
     }
     Wait::Until(clock::monotonic())
 }

@@ -6,8 +6,8 @@ use aryavarth_keyspace::ReadFrom;
 use aryavarth_node::Authority;
 use aryavarth_topology::{ShardId, Slot};
 
-use super::evaluate::Wait;
 use super::route::{RETRY_DELAY, Route, RoutedRequest, retry_soon};
+use super::wait::Wait;
 
 impl RoutedRequest<'_, '_> {
     /// Whether a replica that does not lead may answer.

@@ -19,8 +19,9 @@ use aryavarth_resp::{Args, Command as Words, OwnedRequest};
 use aryavarth_topology::{ShardId, Slot};
 use aryavarth_write_path::QueueId;
 
-use super::evaluate::{Flow, Wait};
+use super::evaluate::Flow;
 use super::route::RoutedRequest;
+use super::wait::Wait;
 use crate::command::Registered;
 use crate::proxy::keyspace::{KeyspaceCommand, KeyspaceRequest};
 use crate::proxy::scatter::{Joining, Part, gather};

@@ -14,10 +14,10 @@ use aryavarth_keyspace::handles::context::Visibility;
 use aryavarth_resp::Args;
 use aryavarth_write_path::{QueueId, QueueIds};
 
-use super::evaluate::{Halt, Wait};
+use super::evaluate::Halt;
 use super::fetch;
 use super::locked_keys::is_locked_out;
-use super::obstacle::Obstacle;
+use super::wait::Wait;
 use crate::command::Registered;
 use crate::run::{Turn, transaction};
 use crate::scripting::running::{Kind, busy};
@@ -76,7 +76,7 @@ impl Turn<'_> {
         // Read first, so that the end of the proposal is not missed.
         let changes = self.server.data.lock_changes();
         match self.server.data.has_long_proposal(queue_id) {
-            true => Err(Obstacle::Lock { changes }.into()),
+            true => Err(Wait::Lock { changes }.into()),
             false => Ok(()),
         }
     }
@@ -103,7 +103,7 @@ impl Turn<'_> {
             return Err(Wait::Until(until).into());
         }
         if server.notifier.is_congested() {
-            return Err(Obstacle::Messages.into());
+            return Err(Wait::Messages.into());
         }
         let queue_ids = match spec.writes_all_keys() {
             true => server.data.queue_ids(),
@@ -137,7 +137,7 @@ impl Turn<'_> {
         let locks = state.locks();
         if locks.are_held() && is_locked_out(locks, session, spec, args) {
             if !locks.are_busy() || session.sender().is_trusted() {
-                return Err(Obstacle::Lock { changes: data.lock_changes() }.into());
+                return Err(Wait::Lock { changes: data.lock_changes() }.into());
             }
             self.access.release_queue();
             let running = self.server.scripting.running.oldest();
@@ -146,7 +146,7 @@ impl Turn<'_> {
         if state.is_full(|| data.memory_for_writes() / data.queue_ids().count()) {
             return Err(match state.is_quiet() {
                 true => Wait::Until(clock::monotonic() + PAUSED_QUEUE_DELAY).into(),
-                false => Obstacle::full_queue(data, queue_id).into(),
+                false => Wait::full_queue(data, queue_id).into(),
             });
         }
         if spec.flags.contains(Flags::WRITE) {
@@ -157,7 +157,7 @@ impl Turn<'_> {
             }
         }
         if state.waiters().are_interrupted() && self.follows_waiters(session, spec, args) {
-            return Err(Obstacle::Lock { changes: data.lock_changes() }.into());
+            return Err(Wait::Lock { changes: data.lock_changes() }.into());
         }
         Ok(())
     }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `evaluate` | the stages of a request, in order: read it first |
 //! | `admit`, `route`, `lock`, `execute`, `reply` | one stage each |
-//! | `obstacle` | what a write waits for, and what wakes it |
+//! | `wait` | what a connection waits for, and what wakes it |
 //! | `permit` | checks whether a request may run, and answers refused ones |
 //! | `locked_keys` | checks whether a request waits for a write lock |
 //! | `fetch` | repeats a request after another thread has read its records from the disk |
@@ -26,14 +26,14 @@ mod keyspace;
 mod lock;
 mod locked_keys;
 pub(crate) mod node_host;
-mod obstacle;
 mod permit;
 mod replacing;
 mod replicated;
 mod reply;
 mod route;
+mod wait;
 mod waiters;
 
 pub(crate) use confirm::has_lost_keys;
-pub use evaluate::{Flow, Wait};
-pub use obstacle::Obstacle;
+pub use evaluate::Flow;
+pub use wait::Wait;

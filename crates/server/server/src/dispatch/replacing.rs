@@ -12,7 +12,8 @@ use aryavarth_connections::session::Session;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_keyspace::handles::access::KeyView;
 
-use super::evaluate::{Halt, Wait};
+use super::evaluate::Halt;
+use super::wait::Wait;
 use crate::command::Registered;
 use crate::jobs::Job;
 use crate::replacement::PROPAGATION_DELAY;

@@ -24,8 +24,8 @@ use aryavarth_replication::Timeout;
 use aryavarth_resp::Args;
 use aryavarth_topology::{Mode, NodeId, Slot};
 
-use super::evaluate::Wait;
 use super::route::{KeyLocation, Route, await_change, wait};
+use super::wait::Wait;
 use crate::command::Registered;
 use crate::command::cluster::without_cluster;
 use crate::command::connection::is_wrong_login;

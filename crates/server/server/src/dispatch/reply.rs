@@ -7,16 +7,18 @@ use aryavarth_connections::net::Output;
 use aryavarth_connections::session::Session;
 use aryavarth_connections::stats::{Kind, Outcome};
 use aryavarth_keyspace::Sender;
+use aryavarth_keyspace::handles::context::Deferred;
 use aryavarth_resp::Args;
 use aryavarth_write_path::BatchId;
 
 use super::confirm::still_leading;
-use super::evaluate::{Flow, Wait};
+use super::evaluate::Flow;
 use super::execute::Ran;
+use super::wait::Wait;
 use crate::command::Registered;
 use crate::command::server::debug;
 use crate::jobs::{Class, Purpose};
-use crate::run::{After, Turn};
+use crate::run::Turn;
 
 /// The class of a command's job.
 fn class_of(spec: &Registered) -> Class {
@@ -52,7 +54,7 @@ impl Turn<'_> {
         }
         if session.sender() == Sender::Server
             && ran.place.is_writer
-            && matches!(ran.after, After::Nothing)
+            && ran.after.is_none()
             // A transaction that fails as a whole has no effects.
             && !(outcome == Outcome::Failed && spec.special == Special::Exec)
         {
@@ -61,8 +63,8 @@ impl Turn<'_> {
         self.hold_reply(output, start, depends);
         self.unit.commit(self.server, output, depends);
         match &ran.after {
-            After::Job(_) => {}
-            After::Keys(_) if outcome != Outcome::Failed => {
+            Some(Deferred::Job(_)) => {}
+            Some(Deferred::Keys(_)) if outcome != Outcome::Failed => {
                 self.note_waiting(spec, outcome);
             }
             _ if depends.is_some() && kind == Some(Kind::Write) => {
@@ -70,7 +72,7 @@ impl Turn<'_> {
             }
             _ => self.note(session, spec, args, outcome),
         }
-        if matches!(ran.after, After::Nothing)
+        if ran.after.is_none()
             && let Some(request) = self.awaited(session, kind)
         {
             output.note_wait(request);
@@ -105,17 +107,17 @@ impl Turn<'_> {
         Ran { place, after, outcome, kind, class, queued_bytes, .. }: Ran,
     ) -> Flow {
         match after {
-            After::Nothing => Flow::Next,
-            After::Until(moment) => Flow::Blocked(Wait::Until(moment)),
+            None => Flow::Next,
+            Some(Deferred::Until(moment)) => Flow::Blocked(Wait::Until(moment)),
             // The client got an error.
-            After::Keys(_) if outcome == Outcome::Failed => Flow::Next,
-            After::Keys(awaited) => {
+            Some(Deferred::Keys(_)) if outcome == Outcome::Failed => Flow::Next,
+            Some(Deferred::Keys(awaited)) => {
                 let until =
                     self.begin_key_wait(session, args, (place.queue_id, place.needed), *awaited);
                 Flow::Blocked(Wait::Keys(until))
             }
-            After::Task => Flow::Blocked(Wait::Job),
-            After::Job(job) => {
+            Some(Deferred::Task) => Flow::Blocked(Wait::Job),
+            Some(Deferred::Job(job)) => {
                 let unfinished = self.unfinished(session, spec, args, outcome, kind);
                 let may_write = class == Some(Class::Script)
                     || kind == Some(Kind::Write)

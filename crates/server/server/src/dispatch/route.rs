@@ -29,10 +29,10 @@ use aryavarth_settings::{Reads, Routing};
 use aryavarth_topology::{NodeId, ShardId, Slot};
 use aryavarth_write_path::{QueueId, Readiness};
 
-use super::evaluate::{Flow, Halt, Wait};
+use super::evaluate::{Flow, Halt};
 use super::forward::{Fanout, parts};
-use super::obstacle::Obstacle;
 use super::replicated::{self, Router};
+use super::wait::Wait;
 use crate::command::Registered;
 use crate::command::cluster::without_cluster;
 use crate::proxy::scatter::Part;
@@ -443,7 +443,7 @@ pub(super) fn await_change(data: &Data, session: &mut Session, left: Duration) -
     let count = data.cluster().map_or(0, |cluster| cluster.shards.route_changes().count());
     let changes = session.waiting_mut().replace_route_changes(count);
     let until = clock::monotonic() + left.min(LONGEST_SLEEP);
-    Route::Later(Wait::Obstacle(Obstacle::NoRoute { changes, until }))
+    Route::Later(Wait::NoRoute { changes, until })
 }
 
 const CROSS_SLOT: CommandError =

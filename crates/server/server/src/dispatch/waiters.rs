@@ -19,13 +19,13 @@ use aryavarth_connections::session::waiting::NeededLeadership;
 use aryavarth_keyspace::error::{CommandError, LONG_REPLY_OF_WRITE};
 use aryavarth_keyspace::handles::access::Source;
 use aryavarth_keyspace::handles::awaited_keys::AwaitedKeys;
-use aryavarth_keyspace::handles::context::{Mode, Visibility};
+use aryavarth_keyspace::handles::context::{Deferred, Mode, Visibility};
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_types::types::ValueType;
 use aryavarth_write_path::{QueueId, State, Waiter, WrittenKey, planted};
 
 use crate::command::{Registered, registry};
-use crate::run::{After, ServerContext, Turn, denial};
+use crate::run::{ServerContext, Turn, denial};
 
 /// Longest time for which a thread serves waiting commands before it continues with others.
 const SERVING_TIME: Duration = Duration::from_millis(1);
@@ -274,7 +274,7 @@ impl Turn<'_> {
             // The open batch may be empty now, and then it never completes.
             depends = None;
         }
-        if result.is_ok() && matches!(after, After::Keys(_)) {
+        if result.is_ok() && matches!(after, Some(Deferred::Keys(_))) {
             return Served::No;
         }
         if has_peer_left(session.client().fd()) || !session.client().unblock() {

@@ -2,10 +2,11 @@
 
 use aryavarth_connections::stats::Outcome;
 use aryavarth_connections::stats::event_log::Change;
+use aryavarth_keyspace::handles::context::Deferred;
 use aryavarth_resp::Args;
 use aryavarth_settings::is_secret;
 
-use crate::run::{After, ServerContext};
+use crate::run::ServerContext;
 
 /// All of them have the flag `admin`.
 const AUDITED: &[&str] = &[
@@ -57,13 +58,13 @@ pub(super) fn record(cx: &mut ServerContext<'_, '_>, args: Args<'_>, outcome: Ou
         address: client.origin().peer(),
         client: client.id(),
     };
-    match std::mem::replace(&mut cx.after, After::Nothing) {
-        After::Job(job) => {
-            cx.after = After::Job(Box::new(move |server, reply| {
+    match cx.after.take() {
+        Some(Deferred::Job(job)) => {
+            cx.after = Some(Deferred::Job(Box::new(move |server, reply| {
                 let result = job(server, reply);
                 server.diagnostics.event_log().change(&change, Outcome::from(&result));
                 result
-            }));
+            })));
         }
         after => {
             cx.after = after;

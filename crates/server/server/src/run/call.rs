@@ -12,6 +12,7 @@ use aryavarth_keyspace::handles::work::{MAX_ARGUMENTS_ON_WORKER, are_long};
 use aryavarth_resp::{Args, Mark, Reply, is_one_reply};
 
 use super::{Entry, audit, long_commands, observers};
+use crate::jobs::Job;
 use crate::run::{Handler, ServerContext};
 
 /// Bytes that an ordinary command adds to a batch besides its arguments: a small collection, or a chunk.
@@ -152,7 +153,10 @@ impl ServerContext<'_, '_> {
             }
         };
         if let Some(deferred) = self.call.deferred.take() {
-            self.after = deferred.into();
+            self.after = Some(
+                deferred
+                    .map_job(|job| -> Job { Box::new(|server, reply| job(&server.data, reply)) }),
+            );
         }
         result
     }

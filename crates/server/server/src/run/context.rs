@@ -8,7 +8,6 @@ use aryavarth_acl::spec::Spec;
 use aryavarth_connections::session::Session;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::CommandResult;
-use aryavarth_keyspace::handles::awaited_keys::AwaitedKeys;
 use aryavarth_keyspace::handles::context::{self, CallState, Deferred, Mode, Visibility};
 use aryavarth_keyspace::handles::work::Thread;
 use aryavarth_resp::{Args, Reply};
@@ -33,29 +32,6 @@ pub(crate) type Entry = (&'static Spec, Handler);
 /// Finds the command of a request. It is passed in, because this module may not import the registry.
 pub(crate) type Resolver = fn(Args<'_>) -> Option<Entry>;
 
-/// What the connection waits for after a command.
-pub enum After {
-    Nothing,
-    /// A job, which writes the reply.
-    Job(Job),
-    /// A task that is running already, and writes the reply.
-    Task,
-    /// A moment of the monotonic clock.
-    Until(Duration),
-    /// A write to one of its keys. Then the command runs again.
-    Keys(Box<AwaitedKeys>),
-}
-
-impl From<Deferred> for After {
-    #[cold]
-    fn from(deferred: Deferred) -> After {
-        match deferred {
-            Deferred::Job(job) => After::Job(Box::new(|server, reply| job(&server.data, reply))),
-            Deferred::Keys(keys) => After::Keys(keys),
-        }
-    }
-}
-
 pub struct ServerContext<'c, 's> {
     pub(crate) turn: &'c mut Turn<'s>,
     pub session: &'c mut Session,
@@ -63,7 +39,7 @@ pub struct ServerContext<'c, 's> {
     pub(super) handler: Handler,
     pub mode: Mode,
     pub(crate) call: CallState,
-    pub(crate) after: After,
+    pub(crate) after: Option<Deferred<Job>>,
 }
 
 impl<'c, 's> ServerContext<'c, 's> {
@@ -77,7 +53,7 @@ impl<'c, 's> ServerContext<'c, 's> {
         (mode, visibility): (Mode, Visibility),
     ) -> ServerContext<'c, 's> {
         let call = CallState::new(queue_id, visibility);
-        ServerContext { turn, session, spec, handler, mode, call, after: After::Nothing }
+        ServerContext { turn, session, spec, handler, mode, call, after: None }
     }
 
     pub fn server(&self) -> &'s Arc<Server> {
@@ -131,7 +107,7 @@ impl<'c, 's> ServerContext<'c, 's> {
     ) -> CommandResult {
         match self.mode {
             Mode::Single => {
-                self.after = After::Job(Box::new(job));
+                self.after = Some(Deferred::Job(Box::new(job)));
                 Ok(())
             }
             Mode::Transaction => job(self.turn.server, reply),
@@ -149,6 +125,6 @@ impl<'c, 's> ServerContext<'c, 's> {
 
     /// Blocks the connection for a while, after its reply.
     pub fn block_for(&mut self, span: Duration) {
-        self.after = After::Until(aryavarth_base::clock::monotonic() + span);
+        self.after = Some(Deferred::Until(aryavarth_base::clock::monotonic() + span));
     }
 }

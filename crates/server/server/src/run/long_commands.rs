@@ -17,7 +17,7 @@ use aryavarth::{EntryRef, Snapshot};
 use aryavarth_acl::spec::flags::KeyFlags;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult, LONG_REPLY};
-use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::handles::context::{Deferred, Mode};
 use aryavarth_keyspace::write_lock::{WriteLock, lock_records};
 use aryavarth_resp::{Args, Reply, SharedRequest};
 use aryavarth_types::elements::CollectionId;
@@ -26,7 +26,7 @@ use aryavarth_write_path::{Locked, QueueIds};
 use super::detached::{Detached, Finished};
 use super::{corruption, observers};
 use crate::jobs::Job;
-use crate::run::{After, ServerContext};
+use crate::run::ServerContext;
 use crate::server::Server;
 
 /// Maximum number of keys whose large collections a command looks up. With more, it keeps the elements of
@@ -187,10 +187,12 @@ impl LongCommand {
         if cx.loses(reply) {
             return Err(LONG_REPLY);
         }
-        match std::mem::replace(&mut cx.after, After::Nothing) {
-            After::Nothing => Ok(None),
-            After::Job(job) => Ok(Some(job)),
-            After::Task | After::Until(_) | After::Keys(_) => Err(KEYS_CHANGED),
+        match cx.after.take() {
+            None => Ok(None),
+            Some(Deferred::Job(job)) => Ok(Some(job)),
+            Some(Deferred::Task) | Some(Deferred::Until(_)) | Some(Deferred::Keys(_)) => {
+                Err(KEYS_CHANGED)
+            }
         }
     }
 }

@@ -33,5 +33,5 @@ pub(crate) mod transaction;
 pub(crate) mod turn;
 pub(crate) mod unit;
 
-pub(crate) use self::context::{After, Entry, Handler, Resolver, ServerContext, ServerHandler};
+pub(crate) use self::context::{Entry, Handler, Resolver, ServerContext, ServerHandler};
 pub(crate) use self::turn::Turn;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::{Categories, Flags};
 use aryavarth_connections::notify::monitors::Caller;
-use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::handles::context::{Deferred, Mode};
 use aryavarth_resp::{Args, OwnedRequest};
 
-use crate::run::{After, ServerContext};
+use crate::run::ServerContext;
 
 /// Maximum number of keys of one command that are counted.
 const MAX_SAMPLED_KEYS: usize = 16;
@@ -54,18 +54,18 @@ fn send(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     }
     let client = cx.session.client();
     let command = cx.spec.full_name;
-    cx.after = match std::mem::replace(&mut cx.after, After::Nothing) {
+    cx.after = match cx.after.take() {
         // `EXEC` follows its commands, which the job has yet to run.
-        After::Job(job) if cx.spec.special == Special::Exec => {
+        Some(Deferred::Job(job)) if cx.spec.special == Special::Exec => {
             let client = Arc::clone(client);
             let request = OwnedRequest::copy(args);
-            After::Job(Box::new(move |server, reply| {
+            Some(Deferred::Job(Box::new(move |server, reply| {
                 let result = job(server, reply);
                 let line =
                     server.notifier.monitors().show(&client, caller, command, request.args());
                 server.notifier.send(line);
                 result
-            }))
+            })))
         }
         other => {
             cx.turn.unit.show(notifier, notifier.monitors().show(client, caller, command, args));

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use aryavarth_connections::clients::BufferSizes;
 
-use super::connection::BlockedOn;
 use super::connections::{Connections, note_output_limit};
 use super::revoked::has_lost_job;
+use crate::dispatch::Wait;
 
 /// Time for clients to read their last replies at shutdown.
 const GRACE: Duration = Duration::from_secs(10);
@@ -47,13 +47,13 @@ impl Connections {
             let left = connection.half_closed && connection.client().idle() >= GRACE;
             // The awaited event may never come, as with `WAIT`. A client that sends everything
             // before it reads gets this time.
-            let grace = if connection.blocked_on == BlockedOn::Job { JOB_GONE } else { GONE };
-            let job = (connection.blocked_on == BlockedOn::Job)
+            let grace = if connection.blocked_on == Some(Wait::Job) { JOB_GONE } else { GONE };
+            let job = (connection.blocked_on == Some(Wait::Job))
                 .then(|| self.server.jobs.purpose_of(connection.client().id()))
                 .flatten();
             let has_left = connection.peer_closed
-                && connection.blocked_on != BlockedOn::Nothing
-                && connection.blocked_on != BlockedOn::Output
+                && connection.blocked_on.is_some()
+                && connection.blocked_on != Some(Wait::Output)
                 && connection.client().idle() >= grace
                 || job.is_some() && connection.socket.is_abandoned();
             // A write does not need its client. The connection stays, so that it can be killed.
@@ -67,8 +67,7 @@ impl Connections {
             {
                 note_output_limit(&self.server.clients, connection, why);
             }
-            let is_idle =
-                connection.blocked_on == BlockedOn::Nothing && !connection.session.has_transfer();
+            let is_idle = connection.blocked_on.is_none() && !connection.session.has_transfer();
             let reasons = [
                 (takes_too_much.is_some(), "output buffer limit"),
                 (killed, "killed"),
@@ -76,7 +75,7 @@ impl Connections {
                 (stuck, "server is stopping"),
                 (gone || (left && is_idle), "closed by the client"),
                 // In a tunnel, the client logs in at the leader, which has the same check.
-                (unknown && connection.blocked_on != BlockedOn::Tunnel, "auth-timeout"),
+                (unknown && connection.blocked_on != Some(Wait::Tunnel), "auth-timeout"),
                 (silent && is_idle, "timeout"),
             ];
             if let Some((_, reason)) = reasons.into_iter().find(|(applies, _)| *applies) {

@@ -15,7 +15,7 @@ use aryavarth_settings::{Hot, OutputLimit};
 
 use super::deliver::{HeldInvalidations, HeldMessages};
 use super::ready::{RecentTurns, Weight};
-use crate::dispatch::Obstacle;
+use crate::dispatch::Wait;
 use crate::jobs::PreparedJob;
 
 /// Bytes read at once while a large request comes in.
@@ -41,27 +41,6 @@ pub(super) const MAX_UNKNOWN_INPUT: usize = 20 << 10;
 /// would buffer them, as it cannot know that the login has failed.
 const MAX_UNKNOWN_TUNNELLED: u64 = 16 << 10;
 
-/// What a connection waits for before its next request is evaluated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BlockedOn {
-    Nothing,
-    /// A running job for this client.
-    Job,
-    /// This moment of the monotonic clock.
-    Until(Duration),
-    /// The end of `CLIENT PAUSE`: this moment of the monotonic clock, or earlier.
-    Pause(Duration),
-    Obstacle(Obstacle),
-    /// A write to one of the keys of its command, until this moment of the monotonic clock.
-    Keys(Option<Duration>),
-    /// The reply of another node, where its command may wait for a write.
-    Leader,
-    /// The end of its tunnel: the leader evaluates its requests.
-    Tunnel,
-    /// The client, which must read some of its replies.
-    Output,
-}
-
 pub(super) struct Connection {
     pub socket: Socket,
     pub session: Session,
@@ -73,7 +52,8 @@ pub(super) struct Connection {
     /// Whether `input` may contain whole requests. Nothing more is read before they are evaluated.
     pub is_behind: bool,
     pub output: Output,
-    pub blocked_on: BlockedOn,
+    /// What the connection waits for before its next request is evaluated.
+    pub blocked_on: Option<Wait>,
     /// A job that starts once the output has released all replies and messages.
     pub postponed_job: Option<Box<PreparedJob>>,
     pub held_invalidations: HeldInvalidations,
@@ -131,7 +111,7 @@ impl Connection {
             input_passed: 0,
             is_behind: false,
             output: Output::default(),
-            blocked_on: BlockedOn::Nothing,
+            blocked_on: None,
             postponed_job: None,
             held_invalidations: HeldInvalidations::default(),
             held_messages: HeldMessages::default(),
@@ -248,7 +228,7 @@ impl Connection {
     /// end of the connection could not arrive, and a client that has left would still take an element.
     /// Returns the number of bytes; `None` if there are none, or no command waits.
     pub fn read_while_blocked(&mut self) -> Option<usize> {
-        let waits = matches!(self.blocked_on, BlockedOn::Keys(_));
+        let waits = matches!(self.blocked_on, Some(Wait::Keys(_)));
         if !waits || !self.readable || self.ended || self.session.sender() != Sender::Client {
             return None;
         }
@@ -349,7 +329,7 @@ impl Connection {
         let over_for = self.over_soft_limit.map(|since| now.saturating_sub(since));
         let stalled_for = self.stalled_for(now);
         // The reply of a running job needs the connection.
-        if self.blocked_on == BlockedOn::Job || self.session.sender().is_trusted() {
+        if self.blocked_on == Some(Wait::Job) || self.session.sender().is_trusted() {
             return None;
         }
         if over_for.is_some_and(|time| time >= limit.soft_time()) {
@@ -364,7 +344,7 @@ impl Connection {
     fn stalled_for(&mut self, now: Duration) -> Option<Duration> {
         let sent = self.client().traffic().sent;
         let same = self.stalled.filter(|stall| stall.sent == sent);
-        let is_awaited = self.blocked_on == BlockedOn::Output
+        let is_awaited = self.blocked_on == Some(Wait::Output)
             || self.session.has_transfer()
             || self.session.has_overflowed()
             || self.has_tunnel_ended();
@@ -425,7 +405,7 @@ impl Connection {
         (self.input, self.output) = (Vec::new(), Output::default());
         self.postponed_job = None;
         self.session.end_transaction();
-        self.blocked_on = BlockedOn::Nothing;
+        self.blocked_on = None;
         self.end("killed");
     }
 
@@ -434,7 +414,7 @@ impl Connection {
         self.input = Vec::new();
         self.session.end_transaction();
         self.session.close();
-        self.blocked_on = BlockedOn::Nothing;
+        self.blocked_on = None;
     }
 
     /// Whether the client has left while one of its commands waits for the end of a pause, or for a
@@ -444,21 +424,21 @@ impl Connection {
     pub fn is_orphaned(&self) -> bool {
         self.peer_closed
             && match self.blocked_on {
-                BlockedOn::Pause(_) | BlockedOn::Leader => true,
-                BlockedOn::Keys(_) => self.client().unblock(),
+                Some(Wait::Pause(_) | Wait::Leader) => true,
+                Some(Wait::Keys(_)) => self.client().unblock(),
                 // Otherwise wrong logins at the admin endpoint could use up `maxclients`.
-                BlockedOn::Until(_) | BlockedOn::Obstacle(_) => self.session.is_console(),
+                Some(wait) if wait.is_polled() => self.session.is_console(),
                 _ => false,
             }
     }
 
     /// Ends a wait for keys or a pause, so that the connection can be closed. Not if the reply is on the way.
     pub fn stop_waiting(&mut self) {
-        if matches!(self.blocked_on, BlockedOn::Pause(_)) {
+        if matches!(self.blocked_on, Some(Wait::Pause(_))) {
             self.close_after_replies();
         }
-        if matches!(self.blocked_on, BlockedOn::Keys(_)) && self.client().unblock() {
-            self.blocked_on = BlockedOn::Nothing;
+        if matches!(self.blocked_on, Some(Wait::Keys(_))) && self.client().unblock() {
+            self.blocked_on = None;
         }
     }
 
@@ -479,10 +459,8 @@ impl Connection {
 
     /// Whether all replies were sent and no more requests will follow.
     pub fn is_finished(&self) -> bool {
-        let all_answered =
-            self.half_closed && self.blocked_on == BlockedOn::Nothing && !self.listed;
-        let is_awaited =
-            matches!(self.blocked_on, BlockedOn::Job | BlockedOn::Keys(_) | BlockedOn::Leader);
+        let all_answered = self.half_closed && self.blocked_on.is_none() && !self.listed;
+        let is_awaited = matches!(self.blocked_on, Some(Wait::Job | Wait::Keys(_) | Wait::Leader));
         let closes = self.session.is_closing() && !is_awaited;
         (closes || all_answered)
             && !self.session.has_transfer()

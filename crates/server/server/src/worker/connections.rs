@@ -15,10 +15,11 @@ use mio::event::Event;
 use slab::Slab;
 
 use super::STEP;
-use super::connection::{BlockedOn, Connection, SENT_EARLY};
+use super::connection::{Connection, SENT_EARLY};
 use super::deliver::release_messages;
 use super::ready::Ready;
 use super::requests::pause_above;
+use crate::dispatch::Wait;
 use crate::proxy::watch::ParkedWatches;
 use crate::server::Server;
 
@@ -76,7 +77,7 @@ impl Connections {
     /// Ends the wait of a connection, and lets it continue with its requests.
     pub fn resume(&mut self, token: usize) {
         let connection = &mut self.slab[token];
-        (connection.blocked_on, connection.readable) = (BlockedOn::Nothing, true);
+        (connection.blocked_on, connection.readable) = (None, true);
         connection
             .held_invalidations
             .release(connection.session.protocol(), &mut connection.output);
@@ -96,7 +97,7 @@ impl Connections {
     /// Ends a connection, even if it waits. The round that serves it next closes it.
     pub fn end(&mut self, token: usize, reason: &'static str) {
         self.slab[token].end(reason);
-        self.slab[token].blocked_on = BlockedOn::Nothing;
+        self.slab[token].blocked_on = None;
         self.list(token);
     }
 
@@ -184,7 +185,7 @@ impl Connections {
             note_output_limit(&self.server.clients, connection, "hard limit");
             connection.end("output buffer limit");
         }
-        if connection.blocked_on == BlockedOn::Output
+        if matches!(connection.blocked_on, Some(Wait::Output))
             && connection.output.waiting() <= pause_above(&self.server.config, connection) / 2
         {
             self.resume(token);
@@ -200,7 +201,7 @@ impl Connections {
             ParkedWatches::park(&self.server, &mut connection.session);
             connection.socket.finish(connection.output.may_retry());
         }
-        if finished || (connection.ended && connection.blocked_on != BlockedOn::Job) {
+        if finished || (connection.ended && connection.blocked_on != Some(Wait::Job)) {
             self.close(token);
         }
     }

@@ -16,9 +16,10 @@ use aryavarth_resp::{Protocol, Reply};
 use aryavarth_settings::LiveConfig;
 
 use super::STEP;
-use super::connection::{BlockedOn, Connection, SENT_EARLY};
+use super::connection::{Connection, SENT_EARLY};
 use super::connections::{Connections, note_output_limit};
 use super::requests::MAX_UNSENT;
+use crate::dispatch::Wait;
 
 /// Recipients of a short message between two looks at the clock. A long one is sent at once, which
 /// can take a millisecond for each.
@@ -119,7 +120,7 @@ fn deliver_to(
         return;
     }
     if let Content::Invalidation(keys) = content
-        && connection.blocked_on == BlockedOn::Job
+        && connection.blocked_on == Some(Wait::Job)
     {
         return connection.held_invalidations.add(keys.clone());
     }

@@ -14,9 +14,8 @@ use aryavarth_keyspace::Sender;
 use aryavarth_resp::{Command as Request, Reply};
 use aryavarth_write_path::QueueId;
 
-use super::connection::BlockedOn;
 use super::{STEP, Worker};
-use crate::dispatch::has_lost_keys;
+use crate::dispatch::{Wait, has_lost_keys};
 use crate::run::Turn;
 
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
@@ -81,7 +80,7 @@ impl Worker {
             return;
         }
         let waiting = self.connections.slab.iter();
-        let waiting = waiting.filter(|(_, it)| matches!(it.blocked_on, BlockedOn::Keys(_)));
+        let waiting = waiting.filter(|(_, it)| matches!(it.blocked_on, Some(Wait::Keys(_))));
         let tokens: Vec<usize> = waiting.map(|(token, _)| token).collect();
         for token in tokens {
             let connection = &mut self.connections.slab[token];

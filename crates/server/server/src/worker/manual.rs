@@ -13,9 +13,8 @@ use aryavarth_connections::net::socket::Socket;
 use mio::Events;
 use mio::net::UnixStream as Watched;
 
-use super::connection::BlockedOn;
 use super::{Worker, prepare_workers};
-use crate::dispatch::Obstacle;
+use crate::dispatch::Wait;
 use crate::error::{Error, Result};
 use crate::server::Server;
 
@@ -141,15 +140,12 @@ impl ManualWorker {
         };
         let is_idle = !connection.listed && !connection.awaits && connection.output.pending() == 0;
         match connection.blocked_on {
-            BlockedOn::Nothing if is_idle => Some(IdleState::Listening),
+            None if is_idle => Some(IdleState::Listening),
             // Jobs have ended by now, so this is a wait for replicas.
-            BlockedOn::Job if is_idle && self.worker.server.primary.upkeep.lock().is_some() => {
+            Some(Wait::Job) if is_idle && self.worker.server.primary.upkeep.lock().is_some() => {
                 Some(IdleState::Blocked)
             }
-            BlockedOn::Until(_)
-            | BlockedOn::Pause(_)
-            | BlockedOn::Keys(_)
-            | BlockedOn::Obstacle(Obstacle::Eviction { .. })
+            Some(Wait::Until(_) | Wait::Pause(_) | Wait::Keys(_) | Wait::Eviction { .. })
                 if is_idle =>
             {
                 Some(IdleState::Blocked)

@@ -10,9 +10,9 @@ use aryavarth_connections::stats::{Awaited, Unfinished};
 use aryavarth_keyspace::error::WRONG_LENGTH;
 use aryavarth_resp::{ErrorKind, Reply, is_one_reply};
 
-use super::connection::BlockedOn;
 use super::deliver::release_messages;
 use super::{STEP, Worker};
+use crate::dispatch::Wait;
 use crate::proxy::{AcceptedCall, watch};
 
 impl Worker {
@@ -108,7 +108,7 @@ impl Worker {
             let protocol = connection.session.protocol();
             Reply::new(&mut done.reply, protocol).error(&WRONG_LENGTH.to_string());
         }
-        if connection.blocked_on == BlockedOn::Leader
+        if connection.blocked_on == Some(Wait::Leader)
             && ErrorKind::of_reply(&done.reply) == Some(ErrorKind::OutcomeUnknown)
         {
             // Consumers of queues reconnect after the loss of a server, but an error may end them.

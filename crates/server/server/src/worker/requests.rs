@@ -4,7 +4,7 @@ use aryavarth_keyspace::handles::prefetch;
 use aryavarth_resp::{Ahead, Args, Caller, Reply};
 use aryavarth_settings::LiveConfig;
 
-use super::connection::{BlockedOn, Connection};
+use super::connection::Connection;
 use crate::command::registry;
 use crate::dispatch::{Flow, Wait, fetch};
 use crate::jobs::Fetches;
@@ -50,7 +50,7 @@ pub(super) fn evaluate(
     connection.is_behind = true;
     while used < bytes.len() {
         if connection.output.waiting() > pause_above {
-            connection.blocked_on = BlockedOn::Output;
+            connection.blocked_on = Some(Wait::Output);
             return used;
         }
         let limits = server.request_limits(&connection.session);
@@ -78,7 +78,8 @@ pub(super) fn evaluate(
                         .add(connection.client().id(), turn.take_misses(&mut connection.session));
                 }
                 connection.postponed_job = turn.postponed_job.take();
-                connection.blocked_on = wait.into();
+                // Once the fetch is queued, the connection waits for it like for any other job.
+                connection.blocked_on = Some(if wait == Wait::Disk { Wait::Job } else { wait });
                 connection.decoder.restart();
                 return used;
             }
@@ -86,7 +87,7 @@ pub(super) fn evaluate(
                 return bytes.len();
             }
             if connection.output.waiting() > pause_above {
-                connection.blocked_on = BlockedOn::Output;
+                connection.blocked_on = Some(Wait::Output);
                 connection.decoder.restart();
                 return used;
             }
@@ -118,18 +119,4 @@ pub(super) fn evaluate(
 fn named_element(args: Args<'_>) -> Option<(&[u8], &[u8])> {
     let argument = registry::find(args.get(0)?)?.element?;
     Some((args.get(1)?, args.get(argument.into())?))
-}
-
-impl From<Wait> for BlockedOn {
-    fn from(wait: Wait) -> BlockedOn {
-        match wait {
-            Wait::Job | Wait::Disk => BlockedOn::Job,
-            Wait::Until(moment) => BlockedOn::Until(moment),
-            Wait::Obstacle(obstacle) => BlockedOn::Obstacle(obstacle),
-            Wait::Pause(moment) => BlockedOn::Pause(moment),
-            Wait::Keys(until) => BlockedOn::Keys(until),
-            Wait::Leader => BlockedOn::Leader,
-            Wait::Tunnel => BlockedOn::Tunnel,
-        }
-    }
 }

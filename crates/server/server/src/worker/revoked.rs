@@ -6,10 +6,10 @@ use aryavarth_acl::{AclStore, User};
 use aryavarth_connections::session::Session;
 use aryavarth_keyspace::Sender;
 
-use super::connection::BlockedOn;
 use super::connections::Connections;
 use crate::cluster_wide::revocation::{has_deleted_own_user, is_revoked};
 use crate::command::registry;
+use crate::dispatch::Wait;
 use crate::jobs::{Class, Purpose};
 
 impl Connections {
@@ -25,7 +25,7 @@ impl Connections {
             }
             let acl = &self.server.acl;
             let replicated = self.server.replicated.as_ref();
-            let awaits_reply = connection.blocked_on == BlockedOn::Job;
+            let awaits_reply = connection.blocked_on == Some(Wait::Job);
             let job = awaits_reply.then(|| self.server.jobs.purpose_of(session.client().id()));
             // Before the session forgets its earlier rules.
             let is_job_lost = job.flatten().is_some_and(|job| has_lost_job(acl, session, job));

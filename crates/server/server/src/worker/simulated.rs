@@ -12,7 +12,7 @@ use mio::Poll;
 use tokio::sync::Notify;
 
 use super::Worker;
-use super::connection::BlockedOn;
+use crate::dispatch::Wait;
 use crate::server::Server;
 
 /// One in this many rounds begins late, as a thread may be descheduled.
@@ -59,7 +59,7 @@ impl Worker {
             {
                 connection.readable = true;
                 // A command must not wait for a client that has left.
-                let waits = matches!(connection.blocked_on, BlockedOn::Keys(_) | BlockedOn::Leader);
+                let waits = matches!(connection.blocked_on, Some(Wait::Keys(_) | Wait::Leader));
                 connection.peer_closed |= waits && wire.has_client_left();
                 readable.push(token);
             }

@@ -59,7 +59,7 @@ fn a_slow_reader_stays_until_it_reads_nothing() {
         while connections.slab[0].writable {
             connections.send(0, now);
         }
-        connections.slab[0].blocked_on = BlockedOn::Output;
+        connections.slab[0].blocked_on = Some(Wait::Output);
         connections.check(now);
         connections.slab[0].ended
     };

@@ -2,7 +2,8 @@
 
 use aryavarth_connections::net::tunnel::Tunnel;
 
-use super::connection::{Arrived, BlockedOn, Connection};
+use super::connection::{Arrived, Connection};
+use crate::dispatch::Wait;
 
 impl Connection {
     /// Sends the client's bytes to the leader, as far as the tunnel accepts them. Returns how many
@@ -39,7 +40,7 @@ impl Connection {
 
     /// Whether the leader has closed the tunnel. Only the replies on this node remain to be sent.
     pub(super) fn has_tunnel_ended(&self) -> bool {
-        self.blocked_on == BlockedOn::Tunnel
+        self.blocked_on == Some(Wait::Tunnel)
             && self.session.tunnel().is_none_or(Tunnel::has_peer_finished)
     }
 }

@@ -49,12 +49,13 @@ impl Sleeper {
     fn assert_woken_by(&mut self, end_obstacle: impl FnOnce()) {
         self.send("SET key value\r\n");
         assert!(!self.round());
-        assert!(matches!(self.worker.connections.slab[0].blocked_on, BlockedOn::Obstacle(_)));
+        let wait = self.worker.connections.slab[0].blocked_on.unwrap();
+        assert!(wait.is_polled() && wait.deadline().is_none(), "{wait:?}");
         self.worker.has_expired_keys = false;
         assert_eq!(self.worker.timeout(), TICK);
         end_obstacle();
         assert!(self.round());
-        assert_eq!(self.worker.connections.slab[0].blocked_on, BlockedOn::Nothing);
+        assert_eq!(self.worker.connections.slab[0].blocked_on, None);
     }
 }
 

@@ -4,6 +4,7 @@ use aryavarth_acl::spec::arg;
 use aryavarth_base::clock;
 use aryavarth_keyspace::changes::{Page, Position, Query, Start, keys_of};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_keyspace::handles::context::Deferred;
 use aryavarth_keyspace::handles::waiting::BlockTimeout;
 use aryavarth_node::{Authority, Clustered};
 use aryavarth_resp::{Args, Reply};
@@ -13,7 +14,7 @@ use aryavarth_types::integer;
 use crate::command::Command;
 use crate::consumers::Consumer;
 use crate::jobs::Recipient;
-use crate::run::{After, ServerContext};
+use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("changes", changes)
     .arity(-2)
@@ -74,7 +75,7 @@ fn changes(cx: &mut ServerContext<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) ->
     let recipient = Recipient::new(cx.session.client().worker(), cx.session);
     let consumer = Consumer { recipient, query, until, reply: write_page };
     server.consumers.add(server.data.shutdown(), stream, consumer)?;
-    cx.after = After::Task;
+    cx.after = Some(Deferred::Task);
     Ok(())
 }
 
