@@ -33,12 +33,13 @@ use aryavarth_write_path::{
 use parking_lot::Mutex;
 
 use super::unit::{Effect, Unit};
+use crate::catalog::Catalog;
 use crate::run::{Handler, ServerContext, Turn};
 use crate::server::Server;
 
 /// The state of a connection that its commands need on another thread.
 pub(crate) struct Detached {
-    pub spec: &'static Spec,
+    spec: &'static Spec,
     handler: Handler,
     pub queue_id: QueueId,
     /// The term in which this node leads the shard.
@@ -47,11 +48,9 @@ pub(crate) struct Detached {
     view: KeyView,
     /// The number of splits of shards when the commands began.
     splits: u32,
-    session: DetachedSession,
+    pub session: DetachedSession,
     /// The database that the commands begin with.
     pub database: Database,
-    /// What the commands read instead of the newest state.
-    pub snapshot: Option<Snapshot>,
     tally: Cell<Tally>,
 }
 
@@ -65,6 +64,8 @@ pub(crate) struct Finished {
     effects: Vec<Effect>,
     /// What the commands were charged. It counts until the batch is proposed.
     memory: Held,
+    /// The unit's copy of the catalog, if it has locked the catalog.
+    pub catalog: Option<Arc<Catalog>>,
 }
 
 impl Finished {
@@ -97,27 +98,17 @@ impl Detached {
             splits: cx.server().cluster.as_deref().map_or(0, |it| it.shards.slots().splits()),
             session: DetachedSession::new(cx.session),
             database: cx.session.database(),
-            snapshot: None,
             tally: Cell::new(cx.turn.access.tally),
         }
     }
 
-    /// Runs `work`, which sees committed data and its own writes.
+    /// Runs `work`, which sees its own writes on top of `snapshot`, or else of the committed data.
     pub fn run<R>(
-        &self,
-        server: &Arc<Server>,
-        mode: Mode,
-        work: impl FnOnce(&mut ServerContext<'_, '_>) -> R,
-    ) -> (R, Finished) {
-        self.session.run(|session| self.run_in(server, session, mode, work))
-    }
-
-    /// As [`run`](Detached::run), in the session that the connection has lent.
-    pub fn run_in<R>(
         &self,
         server: &Arc<Server>,
         session: &mut Session,
         mode: Mode,
+        snapshot: Option<Snapshot>,
         work: impl FnOnce(&mut ServerContext<'_, '_>) -> R,
     ) -> (R, Finished) {
         // The observer of the shard gets the notes with the batch. It may need all changed keys.
@@ -143,7 +134,7 @@ impl Detached {
         turn.access.tally = self.tally.get().for_next_run();
         turn.access.source = self.source;
         turn.access.view = self.view;
-        turn.access.snapshot = self.snapshot.clone();
+        turn.access.snapshot = snapshot;
         turn.access.select(self.database);
         // Fixes the time for expiry now, together with that of the snapshot.
         turn.access.reader.now();
@@ -154,12 +145,13 @@ impl Detached {
         let outcome = work(&mut cx);
         let (batch, notes) = cx.queue().take_open();
         let effects = cx.turn.unit.take_effects();
+        let catalog = cx.turn.unit.catalog().cloned();
         self.tally.set(cx.turn.access.tally);
         let charged = cx.turn.access.memory.taken() + cx.turn.unit.memory().taken();
         drop(turn);
         drop(private);
         let memory = server.data.memory().hold(if batch.is_empty() { 0 } else { charged });
-        (outcome, Finished { ahead: log.take(), batch, notes, effects, memory })
+        (outcome, Finished { ahead: log.take(), batch, notes, effects, memory, catalog })
     }
 
     /// Whether the commands read a replica that does not lead. No lock of keys stops its writes.
@@ -191,7 +183,7 @@ impl Detached {
         server: &Arc<Server>,
         lock: WriteLock<'_>,
         keys: &[&[u8]],
-        Finished { ahead, batch, notes, effects, memory }: Finished,
+        Finished { ahead, batch, notes, effects, memory, .. }: Finished,
     ) -> CommandResult {
         self.write_ahead(&server.data, &lock, ahead)?;
         let proposed = lock.proposing(self.queue_id, batch.bytes(), |state| {

@@ -10,7 +10,8 @@
 //! | module | contents |
 //! |---|---|
 //! | `unit` | a request commits as a whole or is undone; its effects, time and memory |
-//! | `detached` | runs and commits a unit on another thread |
+//! | `off_worker` | moves a unit to another thread, where it takes its locks, runs and commits |
+//! | `detached` | the private write queue of such a unit, and the proposal of its writes |
 //! | `turn`, `context` | what the requests of one read share; what one of them gets |
 //! | `observers` | shows the command to `MONITOR`, and remembers the keys that its client caches |
 //! | `earlier_writes` | waits until the writes before a command are synced, or on other nodes |
@@ -27,6 +28,7 @@ mod detached;
 pub(crate) mod earlier_writes;
 mod long_commands;
 mod observers;
+mod off_worker;
 pub(crate) mod script;
 pub(crate) mod timing;
 pub(crate) mod transaction;

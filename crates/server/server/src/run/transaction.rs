@@ -36,6 +36,7 @@ use crate::proxy::replicated::Replicated;
 use crate::run::{ServerContext, Turn};
 
 pub(crate) use self::long::is_long;
+pub(crate) use super::unit::aborted;
 
 /// The error of an `EXEC` after a queued command was refused.
 const DISCARDED: CommandError =
@@ -395,12 +396,6 @@ fn check_keys(cx: &mut ServerContext<'_, '_>, transaction: &Transaction) -> Comm
         cx.data().in_database(database, |cx| cx.probe(keys))?;
     }
     Ok(())
-}
-
-/// The error of an `EXEC` that was itself refused. It ends the transaction.
-pub(crate) fn aborted(why: &str) -> CommandError {
-    let why = why.strip_prefix("ERR ").unwrap_or(why);
-    CommandError::new(format!("EXECABORT Transaction discarded because of: {why}"))
 }
 
 /// Ends a transaction whose `EXEC` was refused.

@@ -160,6 +160,12 @@ impl<'s> Unit<'s> {
     }
 }
 
+/// The error of an `EXEC` that was itself refused. It ends the transaction.
+pub(crate) fn aborted(why: &str) -> CommandError {
+    let why = why.strip_prefix("ERR ").unwrap_or(why);
+    CommandError::new(format!("EXECABORT Transaction discarded because of: {why}"))
+}
+
 impl ServerContext<'_, '_> {
     /// The catalog as the unit sees it. A request on a worker waits while its libraries are loaded.
     pub(crate) fn catalog(&mut self) -> Result<Arc<Catalog>, CommandError> {

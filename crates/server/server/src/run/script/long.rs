@@ -8,16 +8,15 @@
 //! Others read committed data meanwhile. Their writes to the shard wait, and are refused with
 //! `-BUSY` if the script takes too long. Other shards are not affected.
 
-use std::sync::Arc;
-
+use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult, SCRIPT_NOT_RUN};
 use aryavarth_keyspace::handles::context::Mode;
-use aryavarth_keyspace::write_lock::WriteLock;
 use aryavarth_resp::{Args, Reply, SharedRequest};
-use aryavarth_write_path::{Locked, QueueIds};
+use aryavarth_write_path::QueueId;
 
 use super::{Invocation, Program};
-use crate::run::detached::Detached;
+use crate::jobs::Job;
+use crate::run::off_worker::{self, Isolation, LockPlan, LockScope, MovedUnit};
 use crate::run::{Resolver, ServerContext};
 use crate::server::Server;
 
@@ -27,7 +26,6 @@ struct Long {
     request: SharedRequest,
     keys: usize,
     resolver: Resolver,
-    detached: Detached,
 }
 
 /// Starts a program on another thread, while the connection waits.
@@ -39,17 +37,23 @@ pub(super) fn start(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let request = SharedRequest::new(args, cx.turn.received);
-    let detached = Detached::of(cx);
-    let long = Long { program, request, keys, resolver, detached };
-    cx.offload(reply, move |server, reply| long.run(server, reply))
+    let long = Long { program, request, keys, resolver };
+    off_worker::start(cx, long, reply)
 }
 
-impl Long {
-    fn run(self, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
-        self.program.prepare(server)?;
-        let queue_id = self.detached.queue_id;
-        let lock = WriteLock::take(&server.data, QueueIds::only(queue_id), Locked::All)
-            .map_err(|_| SCRIPT_NOT_RUN)?;
+impl MovedUnit for Long {
+    const MODE: Mode = Mode::Transaction;
+    const LOCK_ERROR: Option<CommandError> = Some(SCRIPT_NOT_RUN);
+
+    fn locks(&self, _: &Data, _: QueueId) -> LockPlan {
+        LockPlan::new(Isolation::Lock, LockScope::Shard)
+    }
+
+    fn run(
+        &self,
+        cx: &mut ServerContext<'_, '_>,
+        reply: &mut Reply<'_>,
+    ) -> Result<Option<Job>, CommandError> {
         let invocation = Invocation {
             program: &self.program,
             args: self.request.args(),
@@ -57,11 +61,15 @@ impl Long {
             resolver: self.resolver,
             mode: Mode::Single,
         };
-        let (result, finished) =
-            self.detached.run(server, Mode::Transaction, |cx| invocation.run(cx, reply));
-        if !result.as_ref().is_err_and(CommandError::undoes_unit) {
-            self.detached.commit(server, lock, &[], finished)?;
+        match invocation.run(cx, reply) {
+            Ok(()) => Ok(None),
+            Err(error) if error.undoes_unit() => Err(error),
+            // As in Redis, the writes before the error stay, so it is reported after the commit.
+            Err(error) => Ok(Some(Box::new(|_, _| Err(error)))),
         }
-        result
+    }
+
+    fn prepare(&self, server: &Server) -> CommandResult {
+        self.program.prepare(server)
     }
 }

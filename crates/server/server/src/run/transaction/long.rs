@@ -11,31 +11,25 @@
 
 use std::sync::{Arc, Weak};
 
-use aryavarth_acl::spec::Spec;
 use aryavarth_acl::spec::flags::{Categories, Flags};
+use aryavarth_connections::session::detached::DetachedSession;
 use aryavarth_connections::session::loan::Loan;
 use aryavarth_connections::session::watched_keys::WatchedKeys;
 use aryavarth_connections::session::{Session, Transaction};
-use aryavarth_keyspace::Sender;
-use aryavarth_keyspace::error::CommandResult;
+use aryavarth_keyspace::Data;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::context::Mode;
 use aryavarth_keyspace::handles::work::are_long;
-use aryavarth_keyspace::write_lock::WriteLock;
 use aryavarth_resp::Reply;
-use aryavarth_write_path::{Locked, QueueIds, WatchFlag};
+use aryavarth_write_path::{QueueId, WatchFlag};
 
-use super::{aborted, are_unchanged};
-use crate::catalog::{Catalog, CatalogLock};
-use crate::run::detached::{Detached, Finished};
+use super::are_unchanged;
+use crate::jobs::Job;
+use crate::run::off_worker::{self, Isolation, LockPlan, LockScope, MovedUnit};
 use crate::run::{Resolver, ServerContext};
 use crate::server::Server;
 
-/// The catalog of a cluster is in the log of the meta group, and keys are in the log of their shard.
-const TWO_LOGS: &str = "a cluster or a replicated server cannot change definitions of indexes and \
-                        keys in one transaction: send them separately";
-
 struct LongTransaction {
-    detached: Detached,
     transaction: Transaction,
     resolver: Resolver,
     watched: (WatchedKeys, WatchFlag),
@@ -76,39 +70,37 @@ pub(super) fn start(
     resolver: Resolver,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let detached = Detached::of(cx);
     let watched = cx.session.take_watched();
     let loan = Some(cx.session.lend());
     let server = Arc::downgrade(cx.server());
-    let long = LongTransaction { detached, transaction, resolver, watched, loan, server };
-    // The other thread waits for earlier writes.
-    cx.call.depends = None;
-    cx.offload(reply, move |server, reply| long.run(server, reply))
+    let long = LongTransaction { transaction, resolver, watched, loan, server };
+    off_worker::start(cx, long, reply)
 }
 
-impl LongTransaction {
-    fn run(self, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
-        let session = &mut self.loan.as_ref().expect("only the drop ends the loan").session();
-        super::save_session(session, &self.transaction);
-        let done = match super::only_administers(&self.transaction) && self.watched.0.is_empty() {
-            true => self.administer(server, session, reply),
-            false => self.perform(server, session, reply),
-        };
-        super::end_savepoint(&server.notifier, session, &done);
-        done
+impl MovedUnit for LongTransaction {
+    const MODE: Mode = Mode::Transaction;
+
+    fn locks(&self, _: &Data, _: QueueId) -> LockPlan {
+        // A lock would let the script of any user delay the commands of an operator.
+        if super::only_administers(&self.transaction) && self.watched.0.is_empty() {
+            return LockPlan::NONE;
+        }
+        let uses_any_key = self.transaction.commands().any(|(spec, _)| {
+            spec.is_script() || spec.may_use_undeclared_keys() || spec.is_about_all_keys
+        });
+        let edits_catalog = self.transaction.commands().any(|(spec, _)| {
+            spec.categories.contains(Categories::SEARCH) && spec.flags.contains(Flags::WRITE)
+        });
+        let scope = if uses_any_key { LockScope::Shard } else { LockScope::Keys };
+        LockPlan { isolation: Isolation::Lock, scope, edits_catalog }
     }
 
-    /// Runs commands that use no keys. A lock would let the script of a user delay them.
-    fn administer(
+    fn run(
         &self,
-        server: &Arc<Server>,
-        session: &mut Session,
+        cx: &mut ServerContext<'_, '_>,
         reply: &mut Reply<'_>,
-    ) -> CommandResult {
-        let (result, finished) = self.detached.run_in(server, session, Mode::Transaction, |cx| {
-            super::run_all(cx, &self.transaction, self.resolver, reply)
-        });
-        result.map(|()| finished.commit_without_writes(server))
+    ) -> Result<Option<Job>, CommandError> {
+        super::run_all(cx, &self.transaction, self.resolver, reply).map(|()| None)
     }
 
     /// The keys of the commands, and the watched ones.
@@ -116,75 +108,32 @@ impl LongTransaction {
         self.watched.0.iter().map(|(_, key, _)| key).chain(self.transaction.keys()).collect()
     }
 
-    fn keys_to_lock(&self) -> Locked {
-        let uses_any = |spec: &Spec| {
-            spec.is_script() || spec.may_use_undeclared_keys() || spec.is_about_all_keys
-        };
-        match self.transaction.commands().any(|(spec, _)| uses_any(spec)) {
-            true => Locked::All,
-            false => Locked::keys(self.keys()),
-        }
-    }
-
-    fn changes_catalog(&self) -> bool {
-        self.transaction.commands().any(|(spec, _)| {
-            spec.categories.contains(Categories::SEARCH) && spec.flags.contains(Flags::WRITE)
-        })
-    }
-
-    /// Takes the locks, runs the commands, and commits them.
-    fn perform(
+    fn may_run(
         &self,
-        server: &Arc<Server>,
-        session: &mut Session,
+        data: &Data,
+        queue_id: QueueId,
         reply: &mut Reply<'_>,
-    ) -> CommandResult {
-        let catalog = self.changes_catalog().then(|| server.catalog.lock(&server.data));
-        let catalog = catalog.transpose().map_err(|error| aborted(&error.to_string()))?;
-        let queue_ids = QueueIds::only(self.detached.queue_id);
-        let lock = WriteLock::take(&server.data, queue_ids, self.keys_to_lock())?;
+    ) -> Result<bool, CommandError> {
         let (watched, flag) = &self.watched;
-        if !are_unchanged(&server.data, watched, flag, server.data.now()) {
+        if !are_unchanged(data, watched, flag, data.now()) {
             reply.null_array();
-            return Ok(());
+            return Ok(false);
         }
-        super::check_log(&server.data.lock_queue(self.detached.queue_id), &self.transaction)?;
-        let (result, finished) = self.detached.run_in(server, session, Mode::Transaction, |cx| {
-            cx.turn.unit.set_catalog(catalog.as_ref().map(|it| Arc::clone(it.catalog())));
-            super::run_all(cx, &self.transaction, self.resolver, reply)
-                .map(|()| cx.turn.unit.catalog().cloned())
-        });
-        match catalog.zip(result?) {
-            Some((catalog, edited)) if !Arc::ptr_eq(catalog.catalog(), &edited) => self
-                .commit_with_catalog(server, (catalog, lock), edited, finished, session.sender()),
-            _ => self.detached.commit(server, lock, &self.keys(), finished),
-        }
+        super::check_log(&data.lock_queue(queue_id), &self.transaction)?;
+        Ok(true)
     }
 
-    fn commit_with_catalog(
+    /// Uses the session that the connection has lent, and restores it if the transaction fails.
+    fn with_session(
         &self,
-        server: &Arc<Server>,
-        (catalog, lock): (CatalogLock<'_>, WriteLock<'_>),
-        edited: Arc<Catalog>,
-        mut finished: Finished,
-        sender: Sender,
+        server: &Server,
+        _: &DetachedSession,
+        work: impl FnOnce(&mut Session) -> CommandResult,
     ) -> CommandResult {
-        let stored = edited.to_stored().map_err(|error| aborted(&error.to_string()))?;
-        let commit = |finished| self.detached.commit(server, lock, &self.keys(), finished);
-        let Some(cluster) = server.data.cluster() else {
-            finished.add_catalog(&stored);
-            return catalog.commit_in_batch(edited, stored, || commit(finished));
-        };
-        // A source has committed both already, and its commands for indexes can be repeated.
-        if finished.has_writes() && !sender.is_trusted() {
-            return Err(aborted(TWO_LOGS));
-        }
-        self.detached.confirm(Some(cluster))?;
-        catalog.commit_in_topology(&server.data, &server.primary, cluster, &stored)?;
-        if finished.has_writes() {
-            return commit(finished);
-        }
-        finished.commit_without_writes(server);
-        Ok(())
+        let session = &mut self.loan.as_ref().expect("only the drop ends the loan").session();
+        super::save_session(session, &self.transaction);
+        let result = work(session);
+        super::end_savepoint(&server.notifier, session, &result);
+        result
     }
 }

@@ -9,14 +9,18 @@
 
 use aryavarth_acl::spec::Spec;
 use aryavarth_connections::session::Transaction;
-use aryavarth_keyspace::error::CommandResult;
+use aryavarth_keyspace::Data;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::context::Mode;
 use aryavarth_resp::Reply;
+use aryavarth_write_path::QueueId;
 
 use super::{aborted, run_all};
+use crate::jobs::Job;
 use crate::psync::replica::{Source, sentinels};
-use crate::run::detached::Detached;
+use crate::run::off_worker::{self, LockPlan, MovedUnit};
 use crate::run::{Resolver, ServerContext};
+use crate::server::Server;
 
 fn changes_role(spec: &Spec) -> bool {
     matches!(spec.full_name, "replicaof" | "slaveof")
@@ -38,11 +42,35 @@ pub(super) fn start(
     resolver: Resolver,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let detached = Detached::of(cx);
-    cx.offload(reply, move |server, reply| {
-        // Refuses the whole transaction if it comes from Sentinels that must not control this server.
+    off_worker::start(cx, RoleChange { transaction, resolver }, reply)
+}
+
+/// A transaction for which [`is_role_change`] holds.
+struct RoleChange {
+    transaction: Transaction,
+    resolver: Resolver,
+}
+
+impl MovedUnit for RoleChange {
+    const MODE: Mode = Mode::Transaction;
+
+    fn locks(&self, _: &Data, _: QueueId) -> LockPlan {
+        LockPlan::NONE
+    }
+
+    fn run(
+        &self,
+        cx: &mut ServerContext<'_, '_>,
+        reply: &mut Reply<'_>,
+    ) -> Result<Option<Job>, CommandError> {
+        cx.turn.may_change_role = true;
+        run_all(cx, &self.transaction, self.resolver, reply).map(|()| None)
+    }
+
+    /// Refuses the whole transaction if it comes from Sentinels that must not control this server.
+    fn prepare(&self, server: &Server) -> CommandResult {
         let cluster = server.cluster.as_deref();
-        for source in new_sources(&transaction) {
+        for source in new_sources(&self.transaction) {
             sentinels::may_assign(
                 cluster,
                 (&*server.replica, &*server.primary.feed),
@@ -51,13 +79,8 @@ pub(super) fn start(
             )
             .map_err(aborted)?;
         }
-        let run = |cx: &mut ServerContext<'_, '_>| {
-            cx.turn.may_change_role = true;
-            run_all(cx, &transaction, resolver, reply)
-        };
-        let (result, finished) = detached.run(server, Mode::Transaction, run);
-        result.map(|()| finished.commit_without_writes(server))
-    })
+        Ok(())
+    }
 }
 
 /// The servers that the transaction orders this one to follow.

@@ -1,0 +1,318 @@
+//! Moves a [unit](super::unit) from its worker to another thread.
+//!
+//! A worker serves many connections, so it must not run anything that takes long or blocks. Such a unit
+//! is rolled back on the worker and passed to [`start`], whether it is a command, a script or a
+//! transaction. It implements [`MovedUnit`] to declare its locks and to supply its body, and this module
+//! performs the same steps for all of them:
+//!
+//! ```text
+//!  prepare ─▶ lock the catalog ─▶ lock the keys ─▶ take a snapshot ─▶ run ─▶ commit ─▶ reply
+//!             └──────────── each only if the `LockPlan` asks for it ┘
+//! ```
+//!
+//! For example, a large `SUNIONSTORE` locks its keys and reads from a snapshot, whereas `SUNION` needs
+//! only the snapshot. The writes stay in a [private queue](super::detached) until the commit, so other
+//! clients can read all keys and write the unlocked ones concurrently.
+//!
+//! # Invariants
+//! - Locks are taken in one order: the lent session, the catalog, and then the keys, by ascending queue.
+//! - Writes commit only under a lock that was taken before the unit read anything. A unit that writes
+//!   unexpectedly, or whose snapshot has ended, therefore runs again under a lock.
+
+use std::sync::Arc;
+
+use aryavarth::{EntryRef, Snapshot};
+use aryavarth_connections::session::Session;
+use aryavarth_connections::session::detached::DetachedSession;
+use aryavarth_keyspace::Data;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::write_lock::{WriteLock, lock_records};
+use aryavarth_resp::Reply;
+use aryavarth_types::elements::CollectionId;
+use aryavarth_write_path::{Locked, QueueId, QueueIds};
+
+use super::corruption;
+use super::detached::{Detached, Finished};
+use super::unit::aborted;
+use crate::catalog::{Catalog, CatalogLock};
+use crate::jobs::Job;
+use crate::run::ServerContext;
+use crate::server::Server;
+
+/// Maximum number of keys whose large collections a command looks up. With more, it keeps the elements of
+/// all deleted collections from removal.
+const MAX_LOOKED_UP: usize = 256;
+
+pub(super) const KEYS_CHANGED: CommandError =
+    CommandError::retry("TRYAGAIN The keys have changed while the command was reading them");
+
+/// The catalog of a cluster is in the log of the meta group, and keys are in the log of their shard.
+const TWO_LOGS: &str = "a cluster or a replicated server cannot change definitions of indexes and \
+                        keys in one transaction: send them separately";
+
+/// The locks that a unit needs while it runs on another thread.
+pub(super) struct LockPlan {
+    pub isolation: Isolation,
+    /// What the write lock covers, if the unit takes one.
+    pub scope: LockScope,
+    /// Whether the unit locks the catalog and edits a copy of it, which commits with its writes.
+    pub edits_catalog: bool,
+}
+
+impl LockPlan {
+    /// The plan of a unit that only administers the server, and must not wait for any writer.
+    pub const NONE: LockPlan = LockPlan::new(Isolation::None, LockScope::Keys);
+
+    pub const fn new(isolation: Isolation, scope: LockScope) -> LockPlan {
+        LockPlan { isolation, scope, edits_catalog: false }
+    }
+}
+
+/// How a unit is protected from concurrent writes.
+pub(super) enum Isolation {
+    /// The unit uses no keys, and its result stands even if the leader changes.
+    None,
+    /// The unit uses no keys, but fails if this node loses the leadership under which it was routed.
+    Leadership,
+    /// The unit reads from a snapshot that contains all earlier writes to these queues.
+    Snapshot(QueueIds),
+    /// The unit holds a write lock, and reads the newest committed data.
+    Lock,
+    /// The unit holds a write lock, and reads from a snapshot that is taken under that lock.
+    LockAndSnapshot,
+}
+
+/// The keys that the write lock of a unit covers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LockScope {
+    /// The unit's [keys](MovedUnit::keys), which it may read in any database.
+    Keys,
+    /// The unit's keys, which it reads only in the selected database. Its large collections are then
+    /// known in advance, so the elements of other deleted collections can still be removed.
+    KeysOfDatabase,
+    /// All keys of the unit's shard.
+    Shard,
+    /// All keys on this node.
+    AllShards,
+}
+
+/// A command, script or transaction that runs on another thread than its worker.
+pub(super) trait MovedUnit: Send + 'static {
+    /// Whether the body is a single command, or runs several commands.
+    const MODE: Mode;
+    /// The error for the client if the keys cannot be locked, in place of the general one.
+    const LOCK_ERROR: Option<CommandError> = None;
+
+    /// Returns the locks that the unit needs. `queue_id` is the queue of its keys.
+    fn locks(&self, data: &Data, queue_id: QueueId) -> LockPlan;
+
+    /// Runs the body. If it succeeds, the unit commits, and the returned job then completes the reply
+    /// without any lock. If it fails, the unit is rolled back.
+    fn run(
+        &self,
+        cx: &mut ServerContext<'_, '_>,
+        reply: &mut Reply<'_>,
+    ) -> Result<Option<Job>, CommandError>;
+
+    /// Returns the keys that the unit names. The commit fails if one has moved to another shard.
+    fn keys(&self) -> Vec<&[u8]> {
+        Vec::new()
+    }
+
+    /// Does slow preparatory work before any lock is taken.
+    fn prepare(&self, _server: &Server) -> CommandResult {
+        Ok(())
+    }
+
+    /// Checks a precondition once the write lock is held. Returns `false` if the unit has written its
+    /// reply, and must neither run nor commit.
+    fn may_run(
+        &self,
+        _data: &Data,
+        _queue_id: QueueId,
+        _reply: &mut Reply<'_>,
+    ) -> Result<bool, CommandError> {
+        Ok(true)
+    }
+
+    /// Calls `work` with the session in which the unit runs and commits. By default this is a temporary
+    /// copy, so changes to it do not reach the connection.
+    fn with_session(
+        &self,
+        _server: &Server,
+        copy: &DetachedSession,
+        work: impl FnOnce(&mut Session) -> CommandResult,
+    ) -> CommandResult {
+        copy.run(work)
+    }
+}
+
+/// Runs `unit` on another thread, while its connection waits for the reply.
+pub(super) fn start(
+    cx: &mut ServerContext<'_, '_>,
+    unit: impl MovedUnit,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let detached = Detached::of(cx);
+    // The other thread waits for earlier writes.
+    cx.call.depends = None;
+    cx.offload(reply, move |server, reply| {
+        let execution = Execution { server, detached: &detached, unit: &unit };
+        unit.with_session(server, &detached.session, |session| execution.run(session, reply))
+    })
+}
+
+/// A unit that has arrived on its new thread.
+struct Execution<'e, U> {
+    server: &'e Arc<Server>,
+    detached: &'e Detached,
+    unit: &'e U,
+}
+
+impl<'e, U: MovedUnit> Execution<'e, U> {
+    /// Runs the unit. A single command that reads a corrupt record is retried after the repair.
+    fn run(&self, session: &mut Session, reply: &mut Reply<'_>) -> CommandResult {
+        self.unit.prepare(self.server)?;
+        let start = reply.mark();
+        let mut waits = 0;
+        while let Err(error) = self.lock_run_and_commit(session, reply) {
+            if U::MODE != Mode::Single {
+                return Err(error);
+            }
+            let repair = corruption::repair(self.server, &error, waits);
+            let (cluster, repair) = self.server.cluster.as_ref().zip(repair).ok_or(error)?;
+            cluster.runtime.block_on(repair);
+            reply.rewind(start);
+            waits += 1;
+        }
+        Ok(())
+    }
+
+    fn lock_run_and_commit(&self, session: &mut Session, reply: &mut Reply<'_>) -> CommandResult {
+        let Execution { server, detached, unit } = *self;
+        let plan = unit.locks(&server.data, detached.queue_id);
+        let catalog = plan.edits_catalog.then(|| server.catalog.lock(&server.data));
+        let catalog = catalog.transpose().map_err(|error| aborted(&error.to_string()))?;
+        let mut lock = None;
+        if matches!(plan.isolation, Isolation::Lock | Isolation::LockAndSnapshot) {
+            lock = Some(self.lock_keys(plan.scope)?);
+            if !unit.may_run(&server.data, detached.queue_id, reply)? {
+                return Ok(());
+            }
+        }
+        let snapshot = self.take_snapshot(&plan.isolation)?;
+
+        let start = reply.mark();
+        let mut run_body = |snapshot, reply: &mut Reply<'_>| {
+            detached.run(server, session, U::MODE, snapshot, |cx| {
+                cx.turn.unit.set_catalog(catalog.as_ref().map(|it| Arc::clone(it.catalog())));
+                unit.run(cx, reply)
+            })
+        };
+        let (mut result, mut finished) = run_body(snapshot.clone(), reply);
+        // A snapshot ends if it lasts too long while others write a lot, or if the disk is full.
+        let has_ended = snapshot.is_some_and(|it| it.has_ended());
+        if has_ended || lock.is_none() && finished.has_writes() {
+            if detached.reads_follower() {
+                return Err(KEYS_CHANGED);
+            }
+            reply.rewind(start);
+            lock = Some(lock.map_or_else(|| self.lock_keys(plan.scope), Ok)?);
+            (result, finished) = run_body(None, reply);
+        }
+        let job = result?;
+
+        match (lock, catalog.zip(finished.catalog.take())) {
+            (Some(lock), Some((catalog, edited))) if !Arc::ptr_eq(catalog.catalog(), &edited) => {
+                self.commit_with_catalog(catalog, lock, edited, finished)?;
+            }
+            (Some(lock), _) => detached.commit(server, lock, &unit.keys(), finished)?,
+            (None, _) => {
+                if !matches!(plan.isolation, Isolation::None) {
+                    detached.confirm(server.cluster.as_deref())?;
+                }
+                finished.commit_without_writes(server);
+            }
+        }
+        job.map_or(Ok(()), |job| job(server, reply))
+    }
+
+    /// Takes the write lock, and waits until all earlier writes have completed.
+    fn lock_keys(&self, scope: LockScope) -> Result<WriteLock<'e>, CommandError> {
+        let data = &*self.server.data;
+        let queue_id = self.detached.queue_id;
+        let keys = self.unit.keys();
+        let (queue_ids, locked) = match scope {
+            LockScope::AllShards => (data.queue_ids(), Locked::All),
+            LockScope::Shard => (QueueIds::only(queue_id), Locked::All),
+            LockScope::Keys | LockScope::KeysOfDatabase => {
+                (QueueIds::only(queue_id), Locked::keys(keys.iter().copied()))
+            }
+        };
+        let lock = WriteLock::take(data, queue_ids, locked)
+            .map_err(|error| U::LOCK_ERROR.unwrap_or(error))?;
+        if scope == LockScope::KeysOfDatabase
+            && keys.len() <= MAX_LOOKED_UP
+            && let Ok(ids) = self.collections(&keys)
+        {
+            lock.set_collections(queue_id, ids);
+        }
+        Ok(lock)
+    }
+
+    /// Returns the large collections that are stored at these keys in the selected database.
+    fn collections(&self, keys: &[&[u8]]) -> aryavarth::Result<Vec<CollectionId>> {
+        let reader = self.server.data.databases().keyspace(self.detached.database).reader();
+        let id = |entry: EntryRef<'_>| CollectionId::of_record(entry.tag, entry.value);
+        keys.iter()
+            .filter_map(|key| reader.read(key, id).map(Option::flatten).transpose())
+            .collect()
+    }
+
+    /// Takes a snapshot that contains all earlier writes, if the isolation asks for one.
+    fn take_snapshot(&self, isolation: &Isolation) -> Result<Option<Snapshot>, CommandError> {
+        let data = &*self.server.data;
+        match isolation {
+            Isolation::None | Isolation::Leadership | Isolation::Lock => Ok(None),
+            Isolation::LockAndSnapshot => Ok(Some(data.snapshot()?)),
+            Isolation::Snapshot(queue_ids) => {
+                data.await_earlier_writes(queue_ids.clone())?;
+                // Long entries of a replicated log are applied in several steps.
+                let is_clustered = data.cluster().is_some();
+                let _lock = is_clustered
+                    .then(|| lock_records(data.cluster(), self.detached.queue_id))
+                    .transpose()?;
+                Ok(Some(data.snapshot()?))
+            }
+        }
+    }
+
+    /// Commits a transaction that has changed its copy of the catalog.
+    fn commit_with_catalog(
+        &self,
+        catalog: CatalogLock<'_>,
+        lock: WriteLock<'_>,
+        edited: Arc<Catalog>,
+        mut finished: Finished,
+    ) -> CommandResult {
+        let server = self.server;
+        let stored = edited.to_stored().map_err(|error| aborted(&error.to_string()))?;
+        let commit = |finished| self.detached.commit(server, lock, &self.unit.keys(), finished);
+        let Some(cluster) = server.data.cluster() else {
+            finished.add_catalog(&stored);
+            return catalog.commit_in_batch(edited, stored, || commit(finished));
+        };
+        // A source has committed both already, and its commands for indexes can be repeated.
+        if finished.has_writes() && !self.detached.session.sender().is_trusted() {
+            return Err(aborted(TWO_LOGS));
+        }
+        self.detached.confirm(Some(cluster))?;
+        catalog.commit_in_topology(&server.data, &server.primary, cluster, &stored)?;
+        if finished.has_writes() {
+            return commit(finished);
+        }
+        finished.commit_without_writes(server);
+        Ok(())
+    }
+}
