@@ -10,22 +10,22 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth::{Effect, KeyspaceNumber, UnixMillis};
-use aryavarth_acl::LogContext;
 use aryavarth_base::clock;
 use aryavarth_connections::net::{JobDone, Message, has_peer_left};
 use aryavarth_connections::session::Session;
 use aryavarth_connections::session::key_wait::WaitingSession;
 use aryavarth_connections::session::waiting::NeededLeadership;
-use aryavarth_keyspace::error::{CommandError, LONG_REPLY_OF_WRITE};
+use aryavarth_keyspace::error::CommandError;
 use aryavarth_keyspace::handles::access::Source;
 use aryavarth_keyspace::handles::awaited_keys::AwaitedKeys;
-use aryavarth_keyspace::handles::context::{Deferred, Mode, Visibility};
+use aryavarth_keyspace::handles::context::{Mode, Visibility};
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_types::types::ValueType;
-use aryavarth_write_path::{QueueId, State, Waiter, WrittenKey, planted};
+use aryavarth_write_path::{QueueId, State, Waiter, WrittenKey};
 
 use crate::command::{Registered, registry};
-use crate::run::{ServerContext, Turn, denial};
+use crate::run::resumed::Resumed;
+use crate::run::{ServerContext, Turn};
 
 /// Longest time for which a thread serves waiting commands before it continues with others.
 const SERVING_TIME: Duration = Duration::from_millis(1);
@@ -246,45 +246,22 @@ impl Turn<'_> {
         self.access.propose_if_large();
         let args = waiter.request.args();
         let Some(spec) = registry::resolve(&args) else { return Served::No };
-        let savepoint = self.access.queue(queue_id).savepoint();
         let mut session = WaitingSession::of(waiter).stand_in();
-        let acl = &self.server.acl;
-        let denial = denial::check(acl, &mut session, spec, args).err();
-        let refusal =
-            denial.map(|it| denial::record(acl, &session, (spec, args), it, LogContext::TopLevel));
         let mut bytes = Vec::new();
         // In a transaction, no command waits for anything.
         let how = (Mode::Transaction, Visibility::Uncommitted);
         let mut cx = ServerContext::new(&mut *self, &mut session, spec.entry(), queue_id, how);
         let server = cx.server();
         let mut reply = server.data.reply(&mut bytes, cx.session.protocol(), cx.session.sender());
-        let mut result = match refusal {
-            Some(error) => Err(error),
-            None => cx.call(args, &mut reply),
-        };
-        let mut depends = cx.call.depends;
-        let after = cx.after;
+        let (resumed, reply_bytes) = cx.resume(args, &mut reply);
+        let depends = cx.call.depends;
         server.data.memory().hand_over(&reply);
-        if reply.is_cut() {
-            result = Err(LONG_REPLY_OF_WRITE);
-        }
-        step.work += bytes.len() / SHORT_REPLY;
-        if result.as_ref().is_err_and(CommandError::undoes_unit) {
-            self.access.queue(queue_id).roll_back(savepoint);
-            // The open batch may be empty now, and then it never completes.
-            depends = None;
-        }
-        if result.is_ok() && matches!(after, Some(Deferred::Keys(_))) {
-            return Served::No;
-        }
-        if has_peer_left(session.client().fd()) || !session.client().unblock() {
-            // The client has left, or the wait has ended: it would not get what was popped.
-            self.access.queue(queue_id).roll_back(savepoint);
-            return Served::Yes;
-        }
-        if planted::blocked_pop_is_not_written() {
-            self.access.queue(queue_id).roll_back(savepoint);
-        }
+        step.work += reply_bytes / SHORT_REPLY;
+        let result = match resumed {
+            Resumed::StillBlocked => return Served::No,
+            Resumed::Abandoned => return Served::Yes,
+            Resumed::Finished(result) => result,
+        };
         let may_retry = result.as_ref().is_err_and(CommandError::may_retry);
         if let Err(error) = result {
             let text = error.to_string();

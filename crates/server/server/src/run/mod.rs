@@ -12,6 +12,7 @@
 //! | `unit` | a request commits as a whole or is undone; its effects, time and memory |
 //! | `off_worker` | moves a unit to another thread, where it takes its locks, runs and commits |
 //! | `detached` | the private write queue of such a unit, and the proposal of its writes |
+//! | `resumed` | runs a blocked command again as a unit |
 //! | `turn`, `context` | what the requests of one read share; what one of them gets |
 //! | `observers` | shows the command to `MONITOR`, and remembers the keys that its client caches |
 //! | `earlier_writes` | waits until the writes before a command are synced, or on other nodes |
@@ -29,6 +30,7 @@ pub(crate) mod earlier_writes;
 mod long_commands;
 mod observers;
 mod off_worker;
+pub(crate) mod resumed;
 pub(crate) mod script;
 pub(crate) mod timing;
 pub(crate) mod transaction;

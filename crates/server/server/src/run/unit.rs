@@ -13,8 +13,8 @@
 //! # Invariants
 //! - An undone unit leaves no write, message, keyspace event or triggered watch. A transaction also
 //!   restores its session. Changes of the server stay, so a unit with such commands never runs again.
-//! - A command checks its limits before it writes. So only a script or a transaction needs
-//!   [`atomically`](ServerContext::atomically).
+//! - A command checks its limits before it writes. So only a script, a transaction or a
+//!   [resumed](super::resumed) command needs [`atomically`](ServerContext::atomically).
 //! - A unit that has written commits only with a complete reply, unless its client wants none.
 //! - Statistics and logs show work while it is done, but [only once](aryavarth_keyspace::handles::tally).
 
@@ -215,7 +215,11 @@ impl ServerContext<'_, '_> {
             reply.rewind(replied);
             self.turn.unit.effects.truncate(effects);
             self.turn.unit.memory.shrink_to(memory);
-            self.session.select(database);
+            // The client of a resumed command may have moved on and selected another database, which
+            // `select` would overwrite in `CLIENT LIST`.
+            if self.session.database() != database {
+                self.session.select(database);
+            }
             self.call.depends = depends;
         }
         result

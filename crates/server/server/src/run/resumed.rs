@@ -1,0 +1,65 @@
+//! Runs a blocked command, such as `BLPOP`, again after one of its keys was written.
+//!
+//! The command runs as a [unit](super::unit) on the thread of the writer, which still holds the queue,
+//! so that no other client can take the element first. The blocked client may time out or disconnect
+//! concurrently on its own worker. The unit therefore ends by claiming the client, and is rolled back if
+//! that fails, because nobody would receive the popped element.
+
+use aryavarth_acl::LogContext;
+use aryavarth_connections::net::has_peer_left;
+use aryavarth_keyspace::error::{CommandResult, DISCONNECTED, LONG_REPLY_OF_WRITE};
+use aryavarth_keyspace::handles::context::Deferred;
+use aryavarth_resp::{Args, Reply};
+use aryavarth_write_path::planted;
+
+use super::{ServerContext, denial};
+
+/// The outcome of running a blocked command again.
+pub(crate) enum Resumed {
+    /// The command found nothing, and keeps its position among the blocked clients.
+    StillBlocked,
+    /// The client no longer waits, so the command was rolled back.
+    Abandoned,
+    /// The client was unblocked. The caller must send it the reply or the error.
+    Finished(CommandResult),
+}
+
+impl ServerContext<'_, '_> {
+    /// Runs a blocked command again, and commits it or rolls it back. Also returns the number of
+    /// reply bytes that it has produced, which measures its work even after a rollback.
+    pub(crate) fn resume(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> (Resumed, usize) {
+        let mut reply_bytes = 0;
+        let mut unfinished = None;
+        let result = self.atomically(reply, |cx, reply| {
+            let planted_undo =
+                planted::blocked_pop_is_not_written().then(|| cx.queue().savepoint());
+            // `MONITOR` and the statistics have seen the command when it first ran.
+            let result = cx.check_current_permissions(args).and_then(|()| cx.call(args, reply));
+            reply_bytes = reply.buffer().len();
+            // A blocked client gets this error even for a read, instead of being disconnected.
+            let result = if cx.loses(reply) { Err(LONG_REPLY_OF_WRITE) } else { result };
+            let client = cx.session.client();
+            if result.is_ok() && matches!(cx.after, Some(Deferred::Keys(_))) {
+                unfinished = Some(Resumed::StillBlocked);
+            } else if has_peer_left(client.fd()) || !client.unblock() {
+                unfinished = Some(Resumed::Abandoned);
+                return Err(DISCONNECTED);
+            } else if let Some(savepoint) = planted_undo {
+                cx.queue().roll_back(savepoint);
+            }
+            result
+        });
+        for effect in self.turn.unit.take_effects() {
+            effect.release(self.server());
+        }
+        (unfinished.unwrap_or(Resumed::Finished(result)), reply_bytes)
+    }
+
+    /// Fails if the user has lost the permission for the command while it was blocked.
+    fn check_current_permissions(&mut self, args: Args<'_>) -> CommandResult {
+        let acl = &self.server().acl;
+        denial::check(acl, self.session, self.spec, args).map_err(|denial| {
+            denial::record(acl, self.session, (self.spec, args), denial, LogContext::TopLevel)
+        })
+    }
+}
