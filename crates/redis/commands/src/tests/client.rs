@@ -43,7 +43,7 @@ impl Client<'_> {
         };
         let args = request.args();
         let mut call = CallState::new(QueueId::FIRST, Visibility::Uncommitted);
-        self.access.may_make_room = true;
+        self.access.allow_making_room();
         run(&mut Context::new(&mut self.access, &mut call, caller, find(args), Mode::Single), args)
     }
 

@@ -51,7 +51,7 @@ fn verify(client: &mut Client<'_>, key: &str) -> bool {
     let found = client.during(&["JSON.GET", key], |cx, _| {
         Probe(cx).collection(key.as_bytes()).map(|_| cx.database())
     });
-    let (Ok(database), data) = (found, client.access.data) else { return false };
+    let (Ok(database), data) = (found, client.access.data()) else { return false };
     let keyspace = data.databases().keyspace(database);
     let now = data.store_for_tests().now();
     let root = keyspace.get_entry(key).unwrap().unwrap();
@@ -75,7 +75,7 @@ fn described(client: &mut Client<'_>, first: usize) -> Vec<u8> {
 
 fn with_feed(test: impl FnOnce(&mut Client<'_>)) {
     with_client(|client, _| {
-        client.access.data.queues_for_tests().observed().switch_feed(true);
+        client.access.data().queues_for_tests().observed().switch_feed(true);
         test(client);
     });
 }
@@ -191,7 +191,7 @@ fn check_costs(document: &str, count: usize, lines: &[&str]) {
                 let (records, bytes) = client.queue().gathered();
                 logged += records * RECORD_HEADER + bytes as usize;
                 sent += described(client, 0).len();
-                read += client.access.element_reads.count();
+                read += client.access.element_reads().count();
             }
             let costs = [logged, sent, read].map(|it| it / ROUNDS);
             assert!(costs[0] <= 1024 && costs[1] <= 1024 && costs[2] <= 16, "{line}: {costs:?}");

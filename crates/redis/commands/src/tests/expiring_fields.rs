@@ -32,7 +32,7 @@ fn fields_may_be_removed_while_a_hash_is_read() {
         client.during(&["HKEYS", "hash"], |cx, args| {
             Probe(cx).queue().propose_gathered();
             let mut bytes = Vec::new();
-            let data = Probe(cx).access().data;
+            let data = Probe(cx).access().data();
             let header = |reply: &mut Reply<'_>, count| {
                 remove_expiring(data);
                 reply.array(count);

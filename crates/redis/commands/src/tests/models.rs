@@ -121,7 +121,7 @@ fn run(seed: u64, commit: Commit) {
             // The owner, and two elements for each member.
             let elements = client
                 .access
-                .data
+                .data()
                 .databases()
                 .elements()
                 .in_order(|view| view.elements_before(b"|"))

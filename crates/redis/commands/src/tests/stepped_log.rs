@@ -74,7 +74,7 @@ impl SteppedLog {
         let number = *number;
         in_flight.pop_front();
         client.access.release_queue();
-        client.access.data.queues_for_tests().of(QueueId::FIRST).completed(number);
+        client.access.data().queues_for_tests().of(QueueId::FIRST).completed(number);
     }
 
     /// Refuses the open batch.

@@ -26,7 +26,7 @@ fn run_with(client: &mut Client<'_>, words: &[&str], rest: impl Iterator<Item = 
 fn reads(client: &mut Client<'_>, command: &str) -> (String, usize) {
     let words: Vec<&str> = command.split(' ').collect();
     let reply = client.run(&words);
-    (reply, client.access.element_reads.count())
+    (reply, client.access.element_reads().count())
 }
 
 fn check_reads(client: &mut Client<'_>, commands: &[(&str, &str)]) {

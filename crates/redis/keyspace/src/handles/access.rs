@@ -47,61 +47,65 @@ pub enum KeyView {
     StagedOrMoved,
 }
 
+/// The state through which consecutive commands of one client reach the keys.
+///
+/// Only the handles see its fields. The server drives it through the methods, which follow the stages
+/// of a request: choose the replica and the view, begin a run, begin each command, and end the run.
 pub struct DataAccess<'s> {
-    pub data: &'s Data,
-    pub reader: Reader<'s>,
-    pub clock: ReadClock,
-    pub attempt: Attempt,
+    pub(super) data: &'s Data,
+    pub(super) reader: Reader<'s>,
+    pub(super) clock: ReadClock,
+    pub(super) attempt: Attempt,
     /// Set by the first write of the current request. Its queue stays locked from then on.
     first_write: Option<RequestStart>,
     /// What a long command reads instead of the newest state.
-    pub snapshot: Option<Snapshot>,
+    pub(super) snapshot: Option<Snapshot>,
     /// The database of the current command.
-    pub database: Database,
+    pub(super) database: Database,
     /// The keyspace of that database, from which `reader` reads.
-    pub keyspace: &'s Keyspace,
+    pub(super) keyspace: &'s Keyspace,
     /// Where the current command looks up keys. Scans and writes always use `keyspace`.
-    pub view: KeyView,
+    pub(super) view: KeyView,
     /// Private, because a thread must interrupt `reader` while it waits for a queue.
     guard: QueueGuard<'s>,
-    pub lookups: &'s Lookups,
+    pub(super) lookups: &'s Lookups,
     /// Whether a command has found a large collection, so that the next ones may, too.
-    pub has_found_collection: bool,
-    pub tally: Tally,
+    pub(super) has_found_collection: bool,
+    pub(super) tally: Tally,
     /// The replica that the current request reads.
-    pub source: Source,
+    pub(super) source: Source,
     /// Held while a request reads several records of a follower.
-    pub records_lock: Option<RecordsLock>,
+    pub(super) records_lock: Option<RecordsLock>,
     /// Bytes that `check_all` has checked and the current command has yet to write.
-    pub(crate) unwritten: u64,
+    pub(super) unwritten: u64,
     /// Whether the open batch may be proposed to make room for the current command. `false` once
     /// the command may have written something, because all its effects must be in one batch.
-    pub may_make_room: bool,
+    pub(super) may_make_room: bool,
     /// Whether the current command has written something. Until then, it may write elements of a new
     /// collection in batches before the one with its other effects.
-    pub has_written: bool,
+    pub(super) has_written: bool,
     /// The weakest claim that the writes of the current command get. A script raises it where Redis
     /// would let the script continue above `maxmemory`.
-    pub least_claim: Claim,
+    pub(super) least_claim: Claim,
     /// Whether the current command has looked up a key. Only set while eviction tracks uses of keys.
-    pub(crate) has_looked_up: bool,
+    pub(super) has_looked_up: bool,
     /// The elements of large collections that the current command reads.
-    pub element_reads: ElementReads,
-    pub thread: Thread,
+    pub(super) element_reads: ElementReads,
+    pub(super) thread: Thread,
     /// Whether the job of this thread continues after its client was killed.
     pub(super) outlives_client: bool,
     pub(super) editor: Editor,
     /// Whether a change of an element has failed, so that the writes of the command are incomplete.
     pub(super) is_torn: bool,
     /// The memory of the current command.
-    pub memory: Metered<'s>,
+    pub(super) memory: Metered<'s>,
     /// Why a write of the current command was left out.
-    pub(crate) refused_write: Option<CommandError>,
+    pub(super) refused_write: Option<CommandError>,
     /// The described change that the current command is writing.
-    pub change: Option<OpenChange>,
+    pub(super) change: Option<OpenChange>,
     /// The keys that commands have opened, if a test wants to know them.
     #[cfg(any(test, feature = "simulation"))]
-    pub opened: Option<Vec<(Vec<u8>, aryavarth_acl::Opening)>>,
+    pub(super) opened: Option<Vec<(Vec<u8>, aryavarth_acl::Opening)>>,
 }
 
 /// Whether a record that expires at `expires_at` is [hidden](DataAccess::hidden_until).
@@ -240,11 +244,6 @@ impl<'s> DataAccess<'s> {
         self.guard.release();
     }
 
-    /// Uses `private` in place of the queue with the same id, so that no other client sees the writes.
-    pub fn use_private_queue(&mut self, private: &'s WriteQueue) {
-        self.guard = QueueGuard::holding(&self.data.write_queues, private);
-    }
-
     /// Called before anything is added to the open batch of a queue.
     #[inline]
     pub(super) fn note_write(&mut self, queue_id: QueueId, claim: Claim) {
@@ -273,5 +272,227 @@ impl<'s> DataAccess<'s> {
         if std::mem::replace(&mut self.attempt, Attempt::NONE).has_missed() {
             self.undo_writes();
         }
+    }
+}
+
+/// The replica that a request reads, set aside while blocked commands run in the middle of it.
+#[must_use = "the request must be resumed"]
+pub struct SuspendedRequest {
+    source: Source,
+    records_lock: Option<RecordsLock>,
+}
+
+/// The operations with which the server runs a request.
+impl<'s> DataAccess<'s> {
+    /// Chooses where the current request looks up its keys while all data is being replaced.
+    #[inline(always)]
+    pub fn use_view(&mut self, view: KeyView) {
+        self.view = view;
+    }
+
+    /// Chooses the replica that the current request reads, until [`leave_replica`](Self::leave_replica).
+    #[inline(always)]
+    pub fn read_from(&mut self, source: Source) {
+        self.source = source;
+    }
+
+    /// Holds the lock that keeps a follower from applying entries. `None` releases it.
+    #[inline(always)]
+    pub fn hold_records_lock(&mut self, lock: Option<RecordsLock>) {
+        self.records_lock = lock;
+    }
+
+    /// Begins a run of a request on its worker, at the current time. `tally` has what earlier runs have
+    /// counted. A write must have locked its queue already.
+    #[inline(always)]
+    pub fn begin_run(&mut self, database: Database, tally: Tally) {
+        self.reader.refresh_time();
+        self.select(database);
+        self.tally = tally;
+    }
+
+    /// Begins a run on a thread that serves no other client. Its writes go to `private` instead of the
+    /// shared queue with the same id, and it reads from `snapshot` if there is one.
+    pub fn begin_detached_run(
+        &mut self,
+        private: &'s WriteQueue,
+        snapshot: Option<Snapshot>,
+        database: Database,
+        tally: Tally,
+    ) {
+        self.guard = QueueGuard::holding(&self.data.write_queues, private);
+        self.thread = Thread::Own;
+        self.tally = tally;
+        self.snapshot = snapshot;
+        self.select(database);
+        // Fixes the time for expiry now, together with that of the snapshot.
+        self.reader.now();
+    }
+
+    /// Begins an [`Attempt`], during which reads fail instead of waiting for the disk.
+    #[inline(always)]
+    pub fn begin_attempt(&mut self) {
+        self.attempt.begin();
+    }
+
+    /// Begins a script or a transaction that long work may move off its worker. Returns the value to
+    /// pass to [`end_movable_unit`](Self::end_movable_unit).
+    #[inline(always)]
+    pub fn begin_movable_unit(&mut self) -> Thread {
+        std::mem::replace(&mut self.thread, Thread::WorkerInMovableUnit)
+    }
+
+    /// Ends the unit for which [`begin_movable_unit`](Self::begin_movable_unit) has returned `outer`.
+    #[inline(always)]
+    pub fn end_movable_unit(&mut self, outer: Thread) {
+        self.thread = outer;
+    }
+
+    /// Sets the current request aside so that blocked commands can run. They write to the locked queue,
+    /// so they must see its uncommitted effects even if the request reads a follower of another shard.
+    pub fn suspend_request(&mut self) -> SuspendedRequest {
+        SuspendedRequest {
+            source: std::mem::replace(&mut self.source, Source::Single),
+            records_lock: self.records_lock.take(),
+        }
+    }
+
+    /// Continues a request after the blocked commands have run.
+    pub fn resume_request(&mut self, request: SuspendedRequest) {
+        self.source = request.source;
+        self.records_lock = request.records_lock;
+    }
+
+    /// Gives the following writes at least this claim on the reserve of a full disk.
+    #[inline(always)]
+    pub fn claim_at_least(&mut self, claim: Claim) {
+        self.least_claim = claim;
+    }
+
+    /// Runs `work` with the reader paused, so that the store can free space while `work` blocks.
+    #[inline(always)]
+    pub fn with_paused_reader<R>(&mut self, work: impl FnOnce() -> R) -> R {
+        self.reader.interrupted(work)
+    }
+
+    /// Counts an event for the statistics. Returns `false` if an earlier run of the request recorded it.
+    #[inline(always)]
+    pub fn is_new_event(&mut self) -> bool {
+        self.tally.is_new()
+    }
+
+    /// Returns whether a command has found a large collection since the last call.
+    #[inline(always)]
+    pub fn take_found_collection(&mut self) -> bool {
+        if !self.has_found_collection {
+            return false;
+        }
+        self.has_found_collection = false;
+        true
+    }
+
+    /// Releases the memory that the current command was charged, and measures from zero again.
+    #[inline(always)]
+    pub fn restart_memory(&mut self) {
+        self.memory.restart();
+    }
+
+    /// Starts to record the keys that commands open.
+    #[cfg(any(test, feature = "simulation"))]
+    pub fn record_opened_keys(&mut self) {
+        self.opened = Some(Vec::new());
+    }
+
+    /// Stops recording, and returns the keys that commands have opened.
+    #[cfg(any(test, feature = "simulation"))]
+    pub fn take_opened_keys(&mut self) -> Vec<(Vec<u8>, aryavarth_acl::Opening)> {
+        self.opened.take().unwrap_or_default()
+    }
+
+    /// Lets a test that calls handles directly propose the open batch, as a single command may.
+    #[cfg(any(test, feature = "simulation"))]
+    pub fn allow_making_room(&mut self) {
+        self.may_make_room = true;
+    }
+}
+
+/// Read-only views of the current request.
+impl<'s> DataAccess<'s> {
+    /// Returns the data of the whole server.
+    #[inline(always)]
+    pub fn data(&self) -> &'s Data {
+        self.data
+    }
+
+    /// Returns the reader of the committed keys in the selected database.
+    #[inline(always)]
+    pub fn reader(&self) -> &Reader<'s> {
+        &self.reader
+    }
+
+    /// Returns the clock by which commands see keys as expired.
+    #[inline(always)]
+    pub fn clock(&self) -> ReadClock {
+        self.clock
+    }
+
+    /// Returns the selected database.
+    #[inline(always)]
+    pub fn database(&self) -> Database {
+        self.database
+    }
+
+    /// Returns the keyspace of the selected database.
+    #[inline(always)]
+    pub fn keyspace(&self) -> &'s Keyspace {
+        self.keyspace
+    }
+
+    /// Returns where the current request looks up its keys.
+    #[inline(always)]
+    pub fn view(&self) -> KeyView {
+        self.view
+    }
+
+    /// Returns the replica that the current request reads.
+    #[inline(always)]
+    pub fn source(&self) -> Source {
+        self.source
+    }
+
+    /// Returns whether the request keeps a follower from applying entries.
+    #[inline(always)]
+    pub fn holds_records_lock(&self) -> bool {
+        self.records_lock.is_some()
+    }
+
+    /// Returns the kind of thread on which the request runs.
+    #[inline(always)]
+    pub fn thread(&self) -> Thread {
+        self.thread
+    }
+
+    /// Returns the state of the attempt to run without waiting for the disk.
+    #[inline(always)]
+    pub fn attempt(&self) -> &Attempt {
+        &self.attempt
+    }
+
+    /// Returns the events that the runs of this request have counted.
+    #[inline(always)]
+    pub fn tally(&self) -> Tally {
+        self.tally
+    }
+
+    /// Returns what the current command has read from large collections.
+    #[inline(always)]
+    pub fn element_reads(&self) -> ElementReads {
+        self.element_reads
+    }
+
+    /// Returns the number of bytes that the current command was charged.
+    #[inline(always)]
+    pub fn memory_taken(&self) -> usize {
+        self.memory.taken()
     }
 }

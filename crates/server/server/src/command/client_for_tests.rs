@@ -38,7 +38,7 @@ impl Client<'_> {
         let how = (Mode::Single, Visibility::Uncommitted);
         let mut cx =
             ServerContext::new(&mut self.turn, &mut self.session, entry, QueueId::FIRST, how);
-        cx.turn.access.may_make_room = true;
+        cx.turn.access.allow_making_room();
         run(&mut cx, args)
     }
 

@@ -225,12 +225,12 @@ fn unnamed(command: &Registered, args: Args<'_>, opened: Vec<(Vec<u8>, Opening)>
 fn opens_keys(client: &mut Client<'_>, command: &Registered, words: &[&str]) -> bool {
     client.during(words, |cx, args| {
         cx.mode = Mode::Transaction;
-        cx.turn.access.opened = Some(Vec::new());
+        cx.turn.access.record_opened_keys();
         let mut bytes = Vec::new();
         // Most generated requests are refused, some after they have opened keys.
         let _ = cx.run(args, &mut Reply::new(&mut bytes, Protocol::Two));
         cx.queue().flush();
-        let opened = cx.turn.access.opened.take().unwrap();
+        let opened = cx.turn.access.take_opened_keys();
         let has_opened = !opened.is_empty();
         let unnamed = unnamed(command, args, opened);
         assert!(unnamed.is_empty(), "{words:?} opens {unnamed:?}");

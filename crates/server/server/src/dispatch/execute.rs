@@ -51,7 +51,7 @@ impl Turn<'_> {
         if self.has_outdated_view(session, spec) {
             return Err(Wait::Until(clock::monotonic()).into());
         }
-        let data = self.access.data;
+        let data = self.access.data();
         let start = output.end();
         let protocol = session.protocol();
         let sender = session.sender();
@@ -129,30 +129,27 @@ impl Turn<'_> {
     #[inline(always)]
     fn begin_run(&mut self, session: &Session, spec: &Registered, place: Place) {
         if let NeededLeadership::Of(leading) = place.needed {
-            self.access.source = Source::Leader(leading.term);
+            self.access.read_from(Source::Leader(leading.term));
         }
         self.serve_waiters();
-        // Both after the lock of the queue: other writes, or `SWAPDB`, may have run while this
-        // command waited for it.
-        self.access.reader.refresh_time();
-        self.access.select(session.database());
-        self.access.tally = session.waiting().tally();
+        // The time and the database are read under the lock of the queue, because other writes or
+        // `SWAPDB` may have run while this command waited for it.
+        self.access.begin_run(session.database(), session.waiting().tally());
         session.client().note_command(spec.id);
         if place.is_attempt {
-            self.access.attempt.begin();
+            self.access.begin_attempt();
         }
     }
 
     #[inline(always)]
     fn end_run(&mut self, session: &mut Session, place: Place) {
         if place.is_attempt {
-            if !self.access.attempt.has_missed() {
+            if !self.access.attempt().has_missed() {
                 self.cold_reads.found();
             }
             self.access.end_attempt();
         }
-        if self.access.has_found_collection {
-            self.access.has_found_collection = false;
+        if self.access.take_found_collection() {
             session.expect_elements();
         }
     }
@@ -181,7 +178,7 @@ impl Turn<'_> {
     fn discard_run(&mut self, session: &mut Session, output: &mut Output, start: usize) {
         output.truncate(start);
         self.unit.discard();
-        session.waiting_mut().note_undone_run(self.access.tally);
+        session.waiting_mut().note_undone_run(self.access.tally());
     }
 
     #[cold]

@@ -39,11 +39,11 @@ pub(super) fn lacks_keys(
     }
     access.select(session.database());
     let mut left = MAX_REQUESTED;
-    request_keys(&access.reader, spec, args, &mut left);
+    request_keys(access.reader(), spec, args, &mut left);
     if spec.special == Special::Exec {
         session
             .queued()
-            .for_each(|(spec, args)| request_keys(&access.reader, spec, args, &mut left));
+            .for_each(|(spec, args)| request_keys(access.reader(), spec, args, &mut left));
     }
     Misses::exist()
 }

@@ -73,8 +73,8 @@ impl RoutedRequest<'_, '_> {
             return Route::Here(NeededLeadership::None);
         };
         let local = cluster.shards.of(shard);
-        self.turn.access.records_lock = local.lock_records();
-        if self.turn.access.records_lock.is_some() {
+        self.turn.access.hold_records_lock(local.lock_records());
+        if self.turn.access.holds_records_lock() {
             return Route::Here(NeededLeadership::None);
         }
         match (retry_soon(&self.server.data, self.session), local.authority()) {

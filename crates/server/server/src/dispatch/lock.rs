@@ -132,7 +132,7 @@ impl Turn<'_> {
         spec: &'static Registered,
         args: Args<'_>,
     ) -> Result<(), Halt> {
-        let data = self.access.data;
+        let data = self.access.data();
         let state = self.access.queue(queue_id);
         let locks = state.locks();
         if locks.are_held() && is_locked_out(locks, session, spec, args) {

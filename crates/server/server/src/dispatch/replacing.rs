@@ -63,7 +63,7 @@ impl Turn<'_> {
     /// Chooses the view of a request, or postpones the request if the current view cannot answer it.
     #[inline(always)]
     pub(super) fn choose_view(&mut self, session: &Session, spec: &Registered) -> Result<(), Halt> {
-        self.access.view = KeyView::Database;
+        self.access.use_view(KeyView::Database);
         match self.server.loading.views.current() {
             KeyView::Database => Ok(()),
             view => self.choose_new_data(session, spec, view),
@@ -87,7 +87,7 @@ impl Turn<'_> {
         match dependency(session, spec) {
             Dependency::None => Ok(()),
             Dependency::NamedKeys if !is_unannounced => {
-                self.access.view = view;
+                self.access.use_view(view);
                 Ok(())
             }
             _ if now < self.read_at + max_wait => Err(Wait::Until(now + RETRY_DELAY).into()),
@@ -98,7 +98,7 @@ impl Turn<'_> {
     /// Returns whether the view has changed since the request was admitted, so that the request must start again.
     #[inline(always)]
     pub(super) fn has_outdated_view(&self, session: &Session, spec: &Registered) -> bool {
-        self.server.loading.views.current() != self.access.view
+        self.server.loading.views.current() != self.access.view()
             && dependency(session, spec) != Dependency::None
     }
 
@@ -108,7 +108,7 @@ impl Turn<'_> {
         if dependency(session, spec) == Dependency::None {
             return job;
         }
-        let pinned = self.server.loading.views.pin(self.access.view);
+        let pinned = self.server.loading.views.pin(self.access.view());
         Box::new(move |server, reply| {
             let _pinned = pinned;
             job(server, reply)

@@ -147,7 +147,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             Ok(KeyLocation::Slot(..)) if self.is_for_later() => Route::Here(NeededLeadership::None),
             Ok(KeyLocation::Slot(shard, slot)) => match self.admit((shard, slot), splits) {
                 Route::Here(NeededLeadership::None) => {
-                    self.turn.access.source = Source::Follower;
+                    self.turn.access.read_from(Source::Follower);
                     let reads_several = self.spec.keys(&self.args).nth(1).is_some()
                         || reads_often(self.spec)
                         || self.session.waiting().needs_records_lock();

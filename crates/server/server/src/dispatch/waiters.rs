@@ -16,7 +16,6 @@ use aryavarth_connections::session::Session;
 use aryavarth_connections::session::key_wait::WaitingSession;
 use aryavarth_connections::session::waiting::NeededLeadership;
 use aryavarth_keyspace::error::CommandError;
-use aryavarth_keyspace::handles::access::Source;
 use aryavarth_keyspace::handles::awaited_keys::AwaitedKeys;
 use aryavarth_keyspace::handles::context::{Mode, Visibility};
 use aryavarth_resp::{Args, OwnedRequest, Reply};
@@ -76,7 +75,7 @@ impl Turn<'_> {
         awaited: AwaitedKeys,
     ) -> Option<Duration> {
         let AwaitedKeys { keys, until, runs_again, request, awaited } = awaited;
-        let keyspace = self.access.keyspace.number();
+        let keyspace = self.access.keyspace().number();
         let waiters = self.access.queue(queue_id).waiters();
         let waiter = Arc::new(Waiter {
             arrival: waiters.arrive(),
@@ -143,10 +142,7 @@ impl Turn<'_> {
         {
             return;
         }
-        // The current command may read a follower of another shard. The waiting ones write here, so
-        // they must see uncommitted effects.
-        let source = std::mem::replace(&mut self.access.source, Source::Single);
-        let records_lock = self.access.records_lock.take();
+        let suspended = self.access.suspend_request();
         let interrupted = self.begin_part();
         let begun = self.began;
         let mut step = Step { until: begun + SERVING_TIME, work: 0 };
@@ -163,7 +159,7 @@ impl Turn<'_> {
         }
         // The time belongs to the commands that were served.
         self.began = interrupted + clock::monotonic().saturating_sub(begun);
-        (self.access.source, self.access.records_lock) = (source, records_lock);
+        self.access.resume_request(suspended);
     }
 
     /// Serves the clients that wait for a key, in order of arrival, until its value is used up.
@@ -219,7 +215,7 @@ impl Turn<'_> {
         keyspace: KeyspaceNumber,
         key: &[u8],
     ) -> AwaitedValue {
-        let now = self.access.reader.now();
+        let now = self.access.reader().now();
         let uncommitted = self.access.queue(queue_id).find(keyspace, key);
         let (found, expires_at) = match uncommitted.map(|uncommitted| uncommitted.effect) {
             Some(Effect::Set { value, tag, expires_at })
@@ -230,7 +226,7 @@ impl Turn<'_> {
             Some(_) => return AwaitedValue::default(),
             None => match self
                 .access
-                .reader
+                .reader()
                 .read(key, |entry| (ValueType::of(entry.tag, entry.value), entry.expires_at))
             {
                 Ok(Some(found)) => found,

@@ -28,7 +28,7 @@ impl ServerContext<'_, '_> {
     ) -> CommandResult {
         let began = self.turn.begin_part();
         let result = work(self);
-        if !matches!(result, Err(CommandError::Again(_))) && self.turn.access.tally.is_new() {
+        if !matches!(result, Err(CommandError::Again(_))) && self.turn.access.is_new_event() {
             self.turn.note(self.session, spec, args, (&result).into());
         }
         self.turn.began = began;
@@ -37,7 +37,7 @@ impl ServerContext<'_, '_> {
 
     /// Counts the error of a command within this one.
     pub(super) fn count_error(&mut self, text: &str) {
-        if self.turn.access.tally.is_new() {
+        if self.turn.access.is_new_event() {
             self.turn.stats.error(text);
         }
     }
@@ -65,7 +65,7 @@ impl ServerContext<'_, '_> {
         if entry.0.is_about_all_keys {
             // A command on all keys uses the current time. Keys that have expired for it must stay
             // expired for the next ones.
-            self.turn.access.reader.refresh_time();
+            self.turn.access.reader().refresh_time();
         }
         result
     }
@@ -85,7 +85,7 @@ impl ServerContext<'_, '_> {
         let is_usual = !are_long([args]) && !self.session.waiting().has_fetched();
         let mut result =
             if is_usual { self.call(args, reply) } else { self.call_or_move(args, reply) };
-        if self.turn.access.attempt.has_missed() {
+        if self.turn.access.attempt().has_missed() {
             return Err(Needs::Records.into());
         }
         if let Err(CommandError::Again(needs)) = result {
@@ -94,7 +94,7 @@ impl ServerContext<'_, '_> {
                 return result;
             }
             reply.rewind(mark);
-            self.turn.access.memory.restart();
+            self.turn.access.restart_memory();
             result = long_commands::start(self, args, reply);
         }
         if result.is_ok() && !reply.is_cut() && !self.has_whole_reply(&reply.buffer()[start..]) {
@@ -134,7 +134,7 @@ impl ServerContext<'_, '_> {
                 let result =
                     reply.with_overdraft(|reply| context.contained(|cx| handler(cx, args, reply)));
                 let result = context.finish(result);
-                reply.repay_overdraft(self.turn.access.memory.taken());
+                reply.repay_overdraft(self.turn.access.memory_taken());
                 match self.loses(reply) && result.is_ok() {
                     true => self.undo_for_reply(reply, mark),
                     false => result,
@@ -215,7 +215,7 @@ impl ServerContext<'_, '_> {
         let result = self.run(args, reply);
         let added = self.queue().open_bytes().saturating_sub(before);
         if added > SMALL_WRITE && (self.turn.runs_script || added > self.covered_copies(args)) {
-            self.turn.access.memory.restart();
+            self.turn.access.restart_memory();
             self.turn.unit.memory().force(added);
         }
         result

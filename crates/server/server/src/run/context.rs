@@ -81,15 +81,15 @@ impl<'c, 's> ServerContext<'c, 's> {
     /// Runs a script or a transaction that long work moves off its worker.
     #[inline]
     pub(super) fn as_movable_unit<R>(&mut self, work: impl FnOnce(&mut Self) -> R) -> R {
-        let outer = std::mem::replace(&mut self.turn.access.thread, Thread::WorkerInMovableUnit);
+        let outer = self.turn.access.begin_movable_unit();
         let outcome = work(self);
-        self.turn.access.thread = outer;
+        self.turn.access.end_movable_unit(outer);
         outcome
     }
 
     /// Whether the request is on its worker, and can be undone in order to wait.
     pub(super) fn may_run_again_on_worker(&self) -> bool {
-        match self.turn.access.thread {
+        match self.turn.access.thread() {
             Thread::Worker => self.mode == Mode::Single,
             Thread::WorkerInMovableUnit => true,
             Thread::Own => false,

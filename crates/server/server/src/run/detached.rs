@@ -18,7 +18,6 @@ use aryavarth_keyspace::error::{CommandError, CommandResult, LOST};
 use aryavarth_keyspace::handles::access::{KeyView, Source};
 use aryavarth_keyspace::handles::context::{Mode, Visibility};
 use aryavarth_keyspace::handles::tally::Tally;
-use aryavarth_keyspace::handles::work::Thread;
 use aryavarth_keyspace::memory::Held;
 use aryavarth_keyspace::write_lock::WriteLock;
 use aryavarth_keyspace::{Data, Sender};
@@ -93,12 +92,12 @@ impl Detached {
             queue_id: cx.call.queue_id,
             // A single server has no terms, so a long read need not lock the queue.
             term: if cx.server().cluster.is_some() { cx.queue().term() } else { Term(0) },
-            source: cx.turn.access.source,
-            view: cx.turn.access.view,
+            source: cx.turn.access.source(),
+            view: cx.turn.access.view(),
             splits: cx.server().cluster.as_deref().map_or(0, |it| it.shards.slots().splits()),
             session: DetachedSession::new(cx.session),
             database: cx.session.database(),
-            tally: Cell::new(cx.turn.access.tally),
+            tally: Cell::new(cx.turn.access.tally()),
         }
     }
 
@@ -129,15 +128,10 @@ impl Detached {
             &touched,
         );
         turn.unit = Unit::on_own_thread(server.data.charge(self.session.sender()));
-        turn.access.use_private_queue(&private);
-        turn.access.thread = Thread::Own;
-        turn.access.tally = self.tally.get().for_next_run();
-        turn.access.source = self.source;
-        turn.access.view = self.view;
-        turn.access.snapshot = snapshot;
-        turn.access.select(self.database);
-        // Fixes the time for expiry now, together with that of the snapshot.
-        turn.access.reader.now();
+        turn.access.read_from(self.source);
+        turn.access.use_view(self.view);
+        let tally = self.tally.get().for_next_run();
+        turn.access.begin_detached_run(&private, snapshot, self.database, tally);
         let entry = (self.spec, self.handler);
         let how = (mode, Visibility::Uncommitted);
         let mut cx = ServerContext::new(&mut turn, session, entry, self.queue_id, how);
@@ -146,8 +140,8 @@ impl Detached {
         let (batch, notes) = cx.queue().take_open();
         let effects = cx.turn.unit.take_effects();
         let catalog = cx.turn.unit.catalog().cloned();
-        self.tally.set(cx.turn.access.tally);
-        let charged = cx.turn.access.memory.taken() + cx.turn.unit.memory().taken();
+        self.tally.set(cx.turn.access.tally());
+        let charged = cx.turn.access.memory_taken() + cx.turn.unit.memory().taken();
         drop(turn);
         drop(private);
         let memory = server.data.memory().hold(if batch.is_empty() { 0 } else { charged });

@@ -39,7 +39,7 @@ pub(crate) fn start(
 ) -> CommandResult {
     let is_unparsed =
         cx.session.waiting().has_fetched_enough() || cx.data().work().has_long_request(args);
-    let reads = &cx.turn.access.element_reads;
+    let reads = cx.turn.access.element_reads();
     let long = LongCommand {
         has_other_keys: reads.has_other_keys || is_unparsed && cx.spec.may_use_undeclared_keys(),
         spec: cx.spec,

@@ -190,7 +190,7 @@ impl Invocation<'_> {
         running: Option<&Running>,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
-        let place = (&**cx.server(), cx.turn.access.thread);
+        let place = (&**cx.server(), cx.turn.access.thread());
         cx.data().see_uncommitted();
         cx.atomically(reply, |cx, reply| {
             let database = cx.session.database();

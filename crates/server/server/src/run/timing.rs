@@ -133,7 +133,7 @@ impl Turn<'_> {
         let now = clock::monotonic();
         let began = std::mem::replace(&mut self.began, now);
         let took = now.saturating_sub(began);
-        self.cold_reads.note(now, took, || self.access.data.exceeds_memory());
+        self.cold_reads.note(now, took, || self.access.data().exceeds_memory());
         (began, took)
     }
 }

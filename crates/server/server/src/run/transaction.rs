@@ -66,8 +66,8 @@ pub(crate) fn watch(
     keys: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let database = cx.turn.access.database;
-    let keyspace = cx.turn.access.keyspace.number();
+    let database = cx.turn.access.database();
+    let keyspace = cx.turn.access.keyspace().number();
     let passed = cx.session.waiting().passed_by_watch();
     for (number, key) in keys.iter().enumerate().skip(passed) {
         if number == passed + WATCHED_AT_ONCE {
@@ -138,7 +138,7 @@ pub(crate) fn run(
     let flag = cx.session.watch_flag();
     let are_unchanged = are_unchanged(&cx.server().data, watched, flag, cx.turn.access.now());
     let may_run_again = transaction.has_script()
-        || cx.turn.access.attempt.is_running()
+        || cx.turn.access.attempt().is_running()
         || transaction.commands().all(|(spec, _)| can_run_again(spec));
     if are_unchanged && !transaction.has_errors() && may_run_again {
         return try_on_worker(cx, transaction, resolver, reply);
@@ -301,7 +301,7 @@ fn run_each(
         return Err(NO_MEMORY);
     }
     let is_timed = transaction.has_script()
-        || cx.turn.access.thread == Thread::WorkerInMovableUnit
+        || cx.turn.access.thread() == Thread::WorkerInMovableUnit
             && (transaction.commands().len() > UNTIMED_COMMANDS
                 || transaction.commands().any(may_take_long));
     let mut allowance = is_timed.then_some(Allowance::TRANSACTION);
@@ -313,7 +313,8 @@ fn run_each(
     let mut elements = 0;
     reply.array(transaction.commands().len());
     for (spec, args) in transaction.commands() {
-        if elements > MAX_ELEMENTS_ON_WORKER && cx.turn.access.thread == Thread::WorkerInMovableUnit
+        if elements > MAX_ELEMENTS_ON_WORKER
+            && cx.turn.access.thread() == Thread::WorkerInMovableUnit
         {
             return Err(Needs::OtherThread.into());
         }
@@ -338,7 +339,7 @@ fn run_each(
             permitted.map_err(|denial| deny(cx, entry.0, args, denial))?;
             cx.run_part(entry, args, reply)
         });
-        elements += cx.turn.access.element_reads.count();
+        elements += cx.turn.access.element_reads().count();
         may_have_changed_users |=
             spec.flags.contains(Flags::ADMIN) && spec.full_name.starts_with("acl|");
         let Err(error) = result else { continue };
@@ -425,7 +426,7 @@ fn deny(
     denial: Denial,
 ) -> CommandError {
     let acl = &cx.server().acl;
-    if cx.turn.access.tally.is_new() {
+    if cx.turn.access.is_new_event() {
         denial::record(acl, cx.session, (spec, args), denial, LogContext::Multi);
     }
     // The words are those of Redis for this occasion.

@@ -82,7 +82,7 @@ impl<'s> Turn<'s> {
     /// Whether reads are likely to need the disk.
     #[inline(always)]
     pub fn is_cold(&self) -> bool {
-        self.access.data.exceeds_memory() || self.cold_reads.is_active(self.began)
+        self.access.data().exceeds_memory() || self.cold_reads.is_active(self.began)
     }
 
     /// Takes the misses of this thread, for a fetch after which the same request runs again.
@@ -108,6 +108,6 @@ impl<'s> Turn<'s> {
     pub fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         // The requests of a pipeline often have the same key.
         let mut last = None;
-        self.access.reader.prefetch(keys.filter(|key| last.replace(*key) != Some(*key)));
+        self.access.reader().prefetch(keys.filter(|key| last.replace(*key) != Some(*key)));
     }
 }

@@ -201,7 +201,7 @@ impl ServerContext<'_, '_> {
         if let Some(held) = held {
             self.turn.unit.effects.insert(effects, Effect::Events(held));
         }
-        if self.turn.access.attempt.has_missed() {
+        if self.turn.access.attempt().has_missed() {
             result = Err(Needs::Records.into());
         } else if self.loses(reply)
             && result.is_ok()

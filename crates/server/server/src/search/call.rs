@@ -37,11 +37,11 @@ pub(crate) fn call_of(
     let mut call = Call {
         client: Arc::clone(cx.session.caller().flags),
         sender: cx.session.sender(),
-        clock: access.clock,
+        clock: access.clock(),
         earlier: Vec::new(),
         uncommitted: Uncommitted::default(),
-        shard: (is_replicated && access.records_lock.is_none()).then_some(queue_id),
-        is_loading: match (cx.session.sender(), access.source) {
+        shard: (is_replicated && !access.holds_records_lock()).then_some(queue_id),
+        is_loading: match (cx.session.sender(), access.source()) {
             (Sender::Server, _) => None,
             // A replacement of the data does not wait for these searches.
             (Sender::Node, _) | (_, Source::Follower) => Some(cx.server().loading.flag()),

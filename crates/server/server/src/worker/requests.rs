@@ -73,7 +73,7 @@ pub(super) fn evaluate(
             if let Flow::Retry(wait) | Flow::Blocked(wait) = flow {
                 if wait == Wait::Disk {
                     let next = (number + 1..ahead.len()).map(|number| ahead.args(number, rest));
-                    fetch::request_next(&turn.access.reader, next);
+                    fetch::request_next(turn.access.reader(), next);
                     fetches
                         .add(connection.client().id(), turn.take_misses(&mut connection.session));
                 }

@@ -58,7 +58,7 @@ fn flush_database(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let databases = vec![cx.turn.access.database];
+    let databases = vec![cx.turn.access.database()];
     flush(cx, args, databases, reply)
 }
 

@@ -67,7 +67,7 @@ fn replica_of(
         false => Order::Follow(parse(&args)?),
     };
     if cx.mode == Mode::Transaction {
-        cx.turn.access.reader.interrupted(|| obey(server, order))?;
+        cx.turn.access.with_paused_reader(|| obey(server, order))?;
         reply.ok();
         return Ok(());
     }

@@ -169,7 +169,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
     fn admit(&mut self, args: Args<'_>) -> Result<Entry, CommandError> {
         let (spec, handler) = (self.resolver)(args).ok_or(UNKNOWN)?;
         let checked = self.examine(spec, args);
-        if checked.is_err() && self.cx.turn.access.tally.is_new() {
+        if checked.is_err() && self.cx.turn.access.is_new_event() {
             self.cx.turn.stats.command(spec.id).reject();
         }
         checked.map(|()| (spec, handler))
@@ -250,7 +250,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             return Ok(());
         };
         let denied = denial.message(session.user(), spec);
-        if self.cx.turn.access.tally.is_new() {
+        if self.cx.turn.access.is_new_event() {
             denial::record(&server.acl, session, (spec, args), denial, LogContext::Lua);
         }
         let why = denied.strip_prefix("NOPERM ").unwrap_or(&denied);
@@ -310,9 +310,11 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         let queue_id = self.cx.call.queue_id;
         let cx = &mut *self.cx;
         let is_on_own_thread = !cx.turn.unit.is_on_worker();
-        if is_on_own_thread && cx.turn.access.source == Source::Follower {
-            cx.turn.access.records_lock =
-                Some(lock_records(cx.turn.server.cluster.as_deref(), queue_id)?);
+        if is_on_own_thread && cx.turn.access.source() == Source::Follower {
+            cx.turn.access.hold_records_lock(Some(lock_records(
+                cx.turn.server.cluster.as_deref(),
+                queue_id,
+            )?));
         }
         cx.time_part(spec, args, |cx| {
             if !is_on_own_thread {
@@ -321,13 +323,13 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             // The script needs the whole reply, however long it is.
             let call = cx.session.begin_script_call();
             cx.turn.runs_script = true;
-            cx.turn.access.least_claim = if may_store { Claim::Update } else { Claim::Growth };
+            cx.turn.access.claim_at_least(if may_store { Claim::Update } else { Claim::Growth });
             let result = cx.run_part((spec, handler), args, reply);
-            cx.turn.access.least_claim = Claim::Growth;
+            cx.turn.access.claim_at_least(Claim::Growth);
             cx.turn.runs_script = false;
             cx.session.end_script_call(call);
             if is_on_own_thread {
-                cx.turn.access.records_lock = None;
+                cx.turn.access.hold_records_lock(None);
             }
             result
         })
@@ -362,7 +364,7 @@ impl Host for ScriptHost<'_, '_, '_> {
     }
 
     fn log(&mut self, level: LogLevel, message: &str) {
-        if self.stop.is_some() || !self.cx.turn.access.tally.is_new() {
+        if self.stop.is_some() || !self.cx.turn.access.is_new_event() {
             return;
         }
         match level {

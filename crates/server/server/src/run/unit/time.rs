@@ -139,7 +139,7 @@ impl ServerContext<'_, '_> {
         let threshold = server.config.hot().busy_reply_threshold();
         let queue_id = self.call.queue_id;
         // The reader pauses at each check. Otherwise the store could free no space until the end.
-        self.turn.access.reader.interrupted(|| {
+        self.turn.access.with_paused_reader(|| {
             if !thread.is_busy && threshold.is_some_and(|threshold| used >= threshold) {
                 thread.is_busy = true;
                 server.data.declare_busy(queue_id);
@@ -149,7 +149,7 @@ impl ServerContext<'_, '_> {
         if server.data.shutdown().is_closing() {
             return Err(ENDING);
         }
-        if let (Source::Leader(term), Some(cluster)) = (self.turn.access.source, &server.cluster)
+        if let (Source::Leader(term), Some(cluster)) = (self.turn.access.source(), &server.cluster)
             && cluster.shards.of(queue_id.shard()).has_lost(term)
         {
             return Err(LOST);
