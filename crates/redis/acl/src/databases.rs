@@ -7,8 +7,8 @@ use aryavarth_topology::Database;
 use aryavarth_types::integer;
 
 use super::error::RuleError;
-use crate::spec::Spec;
 use crate::spec::flags::{Categories, KeyFlags};
+use crate::spec::{Spec, Special};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Databases {
@@ -44,16 +44,16 @@ impl Databases {
             number.flatten().is_some_and(|number| allowed.contains(&number))
         };
         let allows_selected = allowed.contains(&selected.0.into());
-        match spec.full_name {
-            "select" => allows_argument(1),
-            "swapdb" => allows_argument(1) && allows_argument(2),
-            "move" => allows_selected && allows_argument(2),
-            "copy" => {
+        match spec.special {
+            Special::Select => allows_argument(1),
+            Special::SwapDb => allows_argument(1) && allows_argument(2),
+            Special::Move => allows_selected && allows_argument(2),
+            Special::Copy => {
                 let is_option =
                     |index: &usize| arguments.argument(*index).eq_ignore_ascii_case(b"DB");
                 allows_selected && (3..count).filter(is_option).all(|at| allows_argument(at + 1))
             }
-            "flushall" => false,
+            Special::FlushAll => false,
             _ => allows_selected || !uses_data(spec),
         }
     }

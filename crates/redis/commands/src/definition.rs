@@ -16,8 +16,9 @@ use std::ops::Deref;
 use aryavarth_acl::spec::arg::Argument;
 use aryavarth_acl::spec::flags::{Categories, Flags, KeyFlags};
 use aryavarth_acl::spec::keys::{Begin, FindKey, FindKeys, KeySpec};
-use aryavarth_acl::spec::{Channels, KeyFlagsOf, Spec};
+use aryavarth_acl::spec::{Channels, KeyFlagsOf, Properties, RunsOn, Spec, Special};
 pub(crate) use aryavarth_keyspace::handles::context::Handler;
+use aryavarth_resp::Args;
 
 /// A command of a data type.
 pub type Command = Definition<Handler>;
@@ -206,6 +207,30 @@ impl<H: Copy> Definition<H> {
     /// Documents the version that deprecated it, and what replaces it.
     pub const fn deprecated(mut self, since: &'static str, instead: &'static str) -> Self {
         self.spec.docs.deprecated = Some((since, instead));
+        self
+    }
+
+    /// Adds a property. The subcommands of a container inherit its properties.
+    pub const fn property(mut self, property: Properties) -> Self {
+        self.spec.properties = self.spec.properties.with(property);
+        self
+    }
+
+    /// Identifies the command for code besides its handler that has to interpret it.
+    pub const fn special(mut self, special: Special) -> Self {
+        self.spec.special = special;
+        self
+    }
+
+    /// Sets which node of a replicated server runs the command, which must have no keys.
+    pub const fn runs_on(mut self, node: RunsOn) -> Self {
+        self.spec.runs_on = node;
+        self
+    }
+
+    /// Declares that requests with certain arguments may take too long for a worker.
+    pub const fn may_take_long_if(mut self, is_long: fn(Args<'_>) -> bool) -> Self {
+        self.spec.may_take_long_if = Some(is_long);
         self
     }
 

@@ -1,6 +1,6 @@
 //! The replies of `CLIENT HELP` and similar commands: the syntax and the summary of each subcommand.
 
-use aryavarth_acl::spec::Spec;
+use aryavarth_acl::spec::{Spec, Special};
 use aryavarth_keyspace::error::CommandResult;
 use aryavarth_resp::Reply;
 
@@ -14,7 +14,7 @@ pub fn show<H>(spec: &Spec, subcommands: &[Definition<H>], reply: &mut Reply<'_>
         (arguments.fold(name, |line, it| format!("{line} {it}")), subcommand.docs.summary)
     };
     let mut entries: Vec<_> =
-        subcommands.iter().filter(|it| it.name != "help").map(entry).collect();
+        subcommands.iter().filter(|it| it.special != Special::Help).map(entry).collect();
     entries.sort();
     write(reply, &spec.full_name.trim_end_matches("|help").to_uppercase(), &entries);
     Ok(())

@@ -4,7 +4,7 @@
 //! only estimates that came with a value are used.
 
 use aryavarth::UnixMillis;
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, clipped};
 use aryavarth_keyspace::handles::distinct_keys::DistinctKeys;
@@ -26,6 +26,7 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::string("element").optional().multiple()]),
     Command::new("pfcount", pfcount)
+        .property(Properties::REPLAYABLE)
         .arity(-2)
         .flags("readonly")
         .keys_in(1, -1, 1, "RW access")

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `id` | the numbers of commands |
 //! | `flags` | flags and categories |
+//! | `properties`, `special` | how the server treats a command, beyond its flags |
 //! | `keys` | which arguments are keys |
 //! | `arg` | the documentation of arguments |
 //! | `list` | all commands, for access lists |
@@ -16,11 +17,13 @@ pub mod flags;
 mod id;
 pub mod keys;
 mod list;
+mod properties;
 mod special;
 
+pub use self::properties::{Properties, RunsOn};
 pub use self::special::Special;
 use aryavarth::Claim;
-use aryavarth_resp::Arguments;
+use aryavarth_resp::{Args, Arguments};
 pub use id::CommandId;
 pub use list::CommandList;
 
@@ -37,6 +40,10 @@ pub struct Spec {
     /// Its number. The registry sets it.
     pub id: CommandId,
     pub special: Special,
+    pub properties: Properties,
+    pub runs_on: RunsOn,
+    /// Decides whether a request may take long, if that depends on its arguments.
+    pub may_take_long_if: Option<fn(Args<'_>) -> bool>,
     /// Its name in lower case; of a subcommand, without its container.
     pub name: &'static str,
     /// Its name as error messages and access lists write it: `get`, `config|get`.
@@ -127,7 +134,10 @@ impl Spec {
     pub const fn new(full_name: &'static str) -> Spec {
         Spec {
             id: CommandId::UNKNOWN,
-            special: Special::of(full_name),
+            special: Special::None,
+            properties: Properties::NONE,
+            runs_on: RunsOn::LeaderByDefault,
+            may_take_long_if: None,
             name: last_word(full_name),
             full_name,
             arity: 0,
@@ -163,6 +173,12 @@ impl Spec {
     pub const fn accepts(&self, count: usize) -> bool {
         let wanted = self.arity.unsigned_abs() as usize;
         if self.arity < 0 { count >= wanted } else { count == wanted }
+    }
+
+    /// Returns whether the command or its container declares this property.
+    #[inline(always)]
+    pub const fn has(&self, property: Properties) -> bool {
+        self.properties.contains(property)
     }
 
     /// Whether this is a subcommand.
@@ -217,16 +233,7 @@ impl Spec {
 
     /// Whether it changes the session of its client, which only the node of that client can do.
     pub fn changes_session(&self) -> bool {
-        let container = self.full_name.split('|').next();
-        matches!(container, Some("client" | "himport"))
-            || matches!(
-                self.special,
-                Special::Auth
-                    | Special::Hello
-                    | Special::ReadOnly
-                    | Special::ReadWrite
-                    | Special::Select
-            )
+        self.has(Properties::CHANGES_SESSION)
     }
 
     /// Whether a node may forward the command to another node: it is about keys, belongs to a
@@ -241,23 +248,10 @@ impl Spec {
     /// Refuses a command that a file, a backup or the source of a replica may not run, such as
     /// `ACL SETUSER`. The error is the reply.
     pub fn check_replayable(&self) -> Result<(), String> {
-        /// The commands that a Redis logs or replicates, although they are no writes.
-        const OTHERS: [&str; 11] = [
-            "multi",
-            "exec",
-            "select",
-            "ping",
-            "publish",
-            "spublish",
-            "pfcount",
-            "eval",
-            "evalsha",
-            "script|load",
-            "script|flush",
-        ];
         let name = self.full_name;
-        let changes_data = self.flags.contains(Flags::WRITE) && !name.starts_with("cluster|");
-        if changes_data || OTHERS.contains(&name) {
+        let changes_data =
+            self.flags.contains(Flags::WRITE) && !self.has(Properties::MANAGES_CLUSTER);
+        if changes_data || self.has(Properties::REPLAYABLE) {
             return Ok(());
         }
         Err(format!("NOPERM '{name}' changes no data, so a file or a source may not run it"))

@@ -1,7 +1,8 @@
 //! The commands that the server handles as special cases.
 
-use super::flags::same;
-
+/// Identifies a command whose arguments or meaning some code besides its handler has to interpret.
+///
+/// A rule that may apply to further commands belongs in [`Properties`](super::Properties) instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Special {
     /// Any other command.
@@ -23,37 +24,41 @@ pub enum Special {
     ReadWrite,
     Select,
     Watch,
-}
 
-impl Special {
-    pub const NAMES: &[(&str, Special)] = &[
-        ("auth", Special::Auth),
-        ("client|pause", Special::ClientPause),
-        ("client|unpause", Special::ClientUnpause),
-        ("eval", Special::Eval),
-        ("eval_ro", Special::Eval),
-        ("evalsha", Special::EvalSha),
-        ("evalsha_ro", Special::EvalSha),
-        ("exec", Special::Exec),
-        ("fcall", Special::Fcall),
-        ("fcall_ro", Special::Fcall),
-        ("hello", Special::Hello),
-        ("himport|set", Special::HimportSet),
-        ("multi", Special::Multi),
-        ("readonly", Special::ReadOnly),
-        ("readwrite", Special::ReadWrite),
-        ("select", Special::Select),
-        ("watch", Special::Watch),
-    ];
-
-    pub(super) const fn of(full_name: &str) -> Special {
-        let mut rest = Special::NAMES;
-        while let [(name, special), later @ ..] = rest {
-            if same(full_name.as_bytes(), 0, full_name.len(), name.as_bytes()) {
-                return *special;
-            }
-            rest = later;
-        }
-        Special::None
-    }
+    // Ordinary requests are compared only with the variants above. The following ones matter to
+    // replay, logging and commands on all shards.
+    /// `ACL SETUSER` and `ACL CLUSTER-SETUSER`.
+    AclSetUser,
+    /// `CONFIG SET` and `CONFIG CLUSTER-SET`.
+    ConfigSet,
+    Copy,
+    DbSize,
+    Debug,
+    /// `DEL` and `UNLINK`.
+    Delete,
+    /// `FT.DROPINDEX`.
+    DropIndex,
+    FlushAll,
+    FlushDb,
+    FunctionLoad,
+    /// The `HELP` subcommand of any container.
+    Help,
+    Info,
+    Keys,
+    Monitor,
+    Move,
+    Ping,
+    RandomKey,
+    Rename,
+    /// `REPLICAOF` and `SLAVEOF`.
+    ReplicaOf,
+    /// `FT._RESTORE`.
+    RestoreIndex,
+    Scan,
+    /// `MSET` and `MSETNX`.
+    SetMany,
+    Shutdown,
+    SwapDb,
+    /// `SYNC` and `PSYNC`.
+    Sync,
 }

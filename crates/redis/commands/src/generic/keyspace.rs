@@ -1,6 +1,6 @@
 //! `DEL UNLINK EXISTS TYPE`: whether keys exist, and of which type; removes keys.
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Special, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::CommandResult;
 use aryavarth_keyspace::handles::distinct_keys::DistinctKeys;
@@ -11,6 +11,7 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("del", del)
+        .special(Special::Delete)
         .only_removes()
         .arity(-2)
         .flags("write")
@@ -23,6 +24,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEYS]),
     Command::new("unlink", del)
+        .special(Special::Delete)
         .only_removes()
         .arity(-2)
         .flags("write fast")

@@ -1,6 +1,6 @@
 //! `TOUCH` and `OBJECT`. The last use and the frequency of uses are known while keys are evicted by them.
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, Special, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::eviction::Kept;
@@ -12,6 +12,7 @@ use crate::help;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("touch", exists)
+        .property(Properties::ALWAYS_TOUCHES)
         .arity(-2)
         .flags("readonly fast")
         .keys_in(1, -1, 1, "RO")
@@ -41,6 +42,7 @@ const SUBCOMMANDS: &[Command] = &[
         "O(1)",
     ),
     Command::new("object|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .special(Special::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of OBJECT", "6.2.0", "O(1)"),

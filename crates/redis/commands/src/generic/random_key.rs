@@ -1,5 +1,6 @@
 //! `RANDOMKEY`. All keys have the same chance.
 
+use aryavarth_acl::spec::{Properties, Special};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::CommandResult;
 use aryavarth_keyspace::handles::all_keys;
@@ -8,6 +9,8 @@ use aryavarth_resp::{Args, Reply};
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("randomkey", random_key)
+    .special(Special::RandomKey)
+    .property(Properties::REPORTS)
     .arity(1)
     .flags("readonly")
     .about_all_keys()

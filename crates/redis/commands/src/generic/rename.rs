@@ -2,7 +2,7 @@
 //! deadline goes with them.
 
 use crate::database;
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Special, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::key::IfTaken;
@@ -12,6 +12,7 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("rename", rename)
+        .special(Special::Rename)
         .arity(3)
         .flags("write")
         .key(1, "RW access delete")
@@ -34,6 +35,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::key("newkey", 1)]),
     Command::new("move", move_key)
+        .special(Special::Move)
         .arity(3)
         .flags("write fast")
         .key(1, "RW access update")
@@ -44,6 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::integer("db")]),
     Command::new("copy", copy)
+        .special(Special::Copy)
         .arity(-3)
         .flags("write denyoom")
         .key(1, "RO access")

@@ -10,7 +10,7 @@
 //! which must not continue without one of them.
 
 use aryavarth::ScanPosition;
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, Special, arg};
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_keyspace::handles::all_keys::{self, OnCorruption, POSITION_BITS, Scan, Types};
 use aryavarth_keyspace::scope::Scope;
@@ -23,6 +23,9 @@ use crate::element_scan::parse_cursor;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("keys", keys)
+        .special(Special::Keys)
+        .property(Properties::MAY_TAKE_LONG)
+        .property(Properties::REPORTS)
         .arity(2)
         .flags("readonly")
         .categories("keyspace dangerous")
@@ -35,6 +38,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::pattern("pattern")]),
     Command::new("scan", scan)
+        .special(Special::Scan)
+        .property(Properties::MAY_TAKE_LONG)
+        .property(Properties::REPORTS)
         .arity(-2)
         .flags("readonly")
         .about_all_keys()

@@ -8,6 +8,7 @@
 use std::ops::Range;
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
+use aryavarth_acl::spec::Properties;
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
@@ -23,6 +24,7 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("sort", sort)
+        .property(Properties::MAY_TAKE_LONG)
         .arity(-2)
         .flags("write denyoom")
         .key(1, "RO access")
@@ -44,6 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arg::key("destination", 2).token("STORE").optional(),
         ]),
     Command::new("sort_ro", sort)
+        .property(Properties::MAY_TAKE_LONG)
         .arity(-2)
         .flags("readonly")
         .key(1, "RO access")

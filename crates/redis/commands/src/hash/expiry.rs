@@ -3,7 +3,7 @@
 //! All reply with a number for each field.
 
 use aryavarth::UnixMillis;
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::CommandResult;
 use aryavarth_keyspace::handles::Needed;
@@ -19,6 +19,7 @@ use crate::definition::{Command, Handler};
 
 pub(crate) const COMMANDS: &[Command] = &[
     setting_expiry("hexpire", hexpire)
+        .property(Properties::ADDS_RECORDS)
         .docs(
             "Lets hash fields expire after some seconds",
             "7.4.0",
@@ -26,6 +27,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::integer("seconds"), arg::EXPIRY_CONDITION, FIELDS]),
     setting_expiry("hpexpire", hpexpire)
+        .property(Properties::ADDS_RECORDS)
         .docs(
             "Lets hash fields expire after some milliseconds",
             "7.4.0",
@@ -33,6 +35,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::integer("milliseconds"), arg::EXPIRY_CONDITION, FIELDS]),
     setting_expiry("hexpireat", hexpireat)
+        .property(Properties::ADDS_RECORDS)
         .docs(
             "Gives hash fields a deadline, in seconds since 1970",
             "7.4.0",
@@ -40,6 +43,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::unix_time("unix-time-seconds"), arg::EXPIRY_CONDITION, FIELDS]),
     setting_expiry("hpexpireat", hpexpireat)
+        .property(Properties::ADDS_RECORDS)
         .docs(
             "Gives hash fields a deadline, in milliseconds since 1970",
             "7.4.0",

@@ -7,7 +7,7 @@
 //!
 //! Scripts cannot use it: a long one runs without the connection of its client.
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, Special, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::fieldsets::Fieldset;
@@ -17,11 +17,9 @@ use aryavarth_types::types::ValueType;
 
 use crate::definition::Command;
 
-pub(crate) const COMMANDS: &[Command] = &[Command::container("himport", SUBCOMMANDS).docs(
-    "Creates many hashes that have the same fields",
-    "8.10.0",
-    "See each subcommand",
-)];
+pub(crate) const COMMANDS: &[Command] = &[Command::container("himport", SUBCOMMANDS)
+    .property(Properties::CHANGES_SESSION)
+    .docs("Creates many hashes that have the same fields", "8.10.0", "See each subcommand")];
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("himport|prepare", prepare)
@@ -36,6 +34,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("fieldset-name"), arg::string("field").multiple()]),
     Command::new("himport|set", set)
+        .special(Special::HimportSet)
         .arity(-5)
         .flags("write denyoom noscript")
         .key(2, "OW update")

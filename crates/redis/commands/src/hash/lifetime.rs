@@ -1,7 +1,7 @@
 //! `HGETEX HSETEX HGETDEL`: read or set fields, and change their deadlines.
 
 use aryavarth::UnixMillis;
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, clipped};
 use aryavarth_keyspace::handles::hash::NamedFields;
@@ -15,6 +15,7 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("hgetex", hgetex)
+        .property(Properties::ADDS_RECORDS)
         .arity(-5)
         .flags("write fast")
         .key(1, "RW access update")

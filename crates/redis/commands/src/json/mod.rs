@@ -8,6 +8,7 @@ mod permission;
 mod set;
 mod view;
 
+use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_jsonpath::Arithmetic::{Add, Multiply, Power};
 
@@ -177,6 +178,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 const DEBUG: &[Command] = &[
     Command::new("json.debug|help", |cx, _, reply| help::show(cx.spec, DEBUG, reply))
+        .special(Special::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of JSON.DEBUG", "1.0.0", "O(1)"),

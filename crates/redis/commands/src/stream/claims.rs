@@ -1,6 +1,6 @@
 //! `XCLAIM` and `XAUTOCLAIM`: pending entries get another consumer.
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, clipped};
 use aryavarth_keyspace::handles::stream::Claim;
@@ -14,6 +14,7 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xautoclaim", xautoclaim)
+        .property(Properties::ADDS_NO_STREAM_ENTRIES)
         .arity(-6)
         .flags("write fast")
         .key(1, "RW delete")
@@ -33,6 +34,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             arg::token("justid", "JUSTID").optional(),
         ]),
     Command::new("xclaim", xclaim)
+        .property(Properties::ADDS_NO_STREAM_ENTRIES)
+        .property(Properties::ADDS_RECORDS)
         .arity(-6)
         .flags("write fast")
         .key(1, "RW update")

@@ -1,5 +1,6 @@
 //! `XDELEX` and `XACKDEL`: delete entries with regard to the groups that refer to them.
 
+use aryavarth_acl::spec::Properties;
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -13,6 +14,7 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xackdel", xackdel)
+        .property(Properties::ADDS_NO_STREAM_ENTRIES)
         .only_removes()
         .arity(-6)
         .flags("write fast")
@@ -24,6 +26,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::string("group"), POLICY, IDS]),
     Command::new("xdelex", xdelex)
+        .property(Properties::ADDS_NO_STREAM_ENTRIES)
         .only_removes()
         .arity(-5)
         .flags("write fast")

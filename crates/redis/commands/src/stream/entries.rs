@@ -1,5 +1,6 @@
 //! Entries of streams: `XADD`, `XDEL`, `XLEN`, `XRANGE`, `XREVRANGE`, `XSETID` and `XTRIM`.
 
+use aryavarth_acl::spec::Properties;
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
@@ -39,6 +40,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arg::FIELDS_AND_VALUES,
         ]),
     Command::new("xdel", xdel)
+        .property(Properties::ADDS_NO_STREAM_ENTRIES)
         .only_removes()
         .arity(-3)
         .flags("write fast")
@@ -91,6 +93,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arg::string("max_deleted_entry_id").token("MAXDELETEDID").optional().since("7.0.0"),
         ]),
     Command::new("xtrim", xtrim)
+        .property(Properties::ADDS_NO_STREAM_ENTRIES)
         .only_removes()
         .arity(-4)
         .flags("write")

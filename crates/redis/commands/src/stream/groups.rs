@@ -1,6 +1,7 @@
 //! `XGROUP` and `XACK`: groups of consumers, and acknowledged entries.
 
 use aryavarth_acl::spec::arg::{self, Argument};
+use aryavarth_acl::spec::{Properties, Special};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_keyspace::handles::stream::Missing;
@@ -13,6 +14,7 @@ use crate::help;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xack", xack)
+        .property(Properties::ADDS_NO_STREAM_ENTRIES)
         .only_removes()
         .arity(-4)
         .flags("write fast")
@@ -32,6 +34,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("xgroup|create", create)
+        .property(Properties::ADDS_NO_STREAM_ENTRIES)
         .arity(-5)
         .flags("write denyoom")
         .key(2, "RW insert")
@@ -48,6 +51,7 @@ const SUBCOMMANDS: &[Command] = &[
             ENTRIES_READ,
         ]),
     Command::new("xgroup|createconsumer", create_consumer)
+        .property(Properties::ADDS_NO_STREAM_ENTRIES)
         .arity(5)
         .flags("write denyoom")
         .key(2, "RW insert")
@@ -58,6 +62,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(CONSUMER),
     Command::new("xgroup|delconsumer", delete_consumer)
+        .property(Properties::ADDS_NO_STREAM_ENTRIES)
         .only_removes()
         .arity(5)
         .flags("write")
@@ -80,6 +85,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::string("groupname")]),
     Command::new("xgroup|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .special(Special::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of XGROUP", "5.0.0", "O(1)"),

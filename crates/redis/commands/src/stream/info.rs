@@ -1,6 +1,6 @@
 //! `XINFO`: a stream, its groups and their consumers.
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Special, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_keyspace::handles::stream::{EntryRange, Needed, decode_groups, no_such_group};
@@ -41,6 +41,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY]),
     Command::new("xinfo|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .special(Special::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of XINFO", "5.0.0", "O(1)"),

@@ -7,6 +7,7 @@
 //!              id ─▶ pending entries of the consumer
 //! ```
 
+use aryavarth_acl::spec::Properties;
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -22,6 +23,7 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xread", xread)
+        .property(Properties::BLOCKS_ONLY_ON_REQUEST)
         .arity(-4)
         .flags("readonly blocking")
         .keys_after(("STREAMS", 1), first_key, 2, "RO access")
@@ -32,6 +34,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::COUNT, BLOCK, STREAMS]),
     Command::new("xreadgroup", xreadgroup)
+        .property(Properties::ADDS_NO_STREAM_ENTRIES)
+        .property(Properties::ADDS_RECORDS)
+        .property(Properties::BLOCKS_ONLY_ON_REQUEST)
         .arity(-7)
         .flags("write blocking")
         .keys_after(("STREAMS", 4), first_key, 2, "RO access")

@@ -1,6 +1,6 @@
 //! `LCS`: the longest common subsequence of two strings.
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
@@ -9,6 +9,7 @@ use aryavarth_types::lcs::{self, Proceed};
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("lcs", lcs)
+    .property(Properties::MAY_TAKE_LONG)
     .arity(-3)
     .flags("readonly")
     .keys_in(1, 1, 1, "RO access")

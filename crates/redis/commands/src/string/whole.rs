@@ -1,7 +1,7 @@
 //! Whole strings: `GET SET SETNX SETEX PSETEX GETSET GETDEL GETEX MGET MSET MSETNX MSETEX`.
 
 use aryavarth_acl::spec::flags::KeyFlags;
-use aryavarth_acl::spec::{arg, keys};
+use aryavarth_acl::spec::{Special, arg, keys};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::distinct_keys::DistinctKeys;
@@ -127,6 +127,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("Reads several strings at one moment", "1.0.0", "O(N) for N bytes of all strings")
         .arguments(&[arg::KEYS]),
     Command::new("mset", mset)
+        .special(Special::SetMany)
         .arity(-3)
         .flags("write denyoom")
         .overwrites()
@@ -135,6 +136,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("Writes several strings in one step", "1.0.1", "O(N) for N bytes of all strings")
         .arguments(&[arg::block("key_value", &[arg::KEY, arg::string("value")]).multiple()]),
     Command::new("msetnx", msetnx)
+        .special(Special::SetMany)
         .arity(-3)
         .flags("write denyoom")
         .keys_in(1, -1, 2, "OW insert")

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use aryavarth_acl::spec::Spec;
-use aryavarth_acl::spec::flags::Categories;
+use aryavarth_acl::spec::{Properties, Spec};
 use aryavarth_resp::OwnedRequest;
 use aryavarth_write_path::{Awaited, Change};
 
@@ -22,21 +21,5 @@ pub struct AwaitedKeys {
 /// What a write of the command may offer to waiting ones, if it does not remove the key.
 #[inline]
 pub(crate) fn change_of(spec: &Spec) -> Change {
-    if !spec.categories.contains(Categories::STREAM) {
-        return Change::Any;
-    }
-    match spec.full_name {
-        "xack"
-        | "xackdel"
-        | "xautoclaim"
-        | "xclaim"
-        | "xdel"
-        | "xdelex"
-        | "xgroup|create"
-        | "xgroup|createconsumer"
-        | "xgroup|delconsumer"
-        | "xreadgroup"
-        | "xtrim" => Change::Pending,
-        _ => Change::Any,
-    }
+    if spec.has(Properties::ADDS_NO_STREAM_ENTRIES) { Change::Pending } else { Change::Any }
 }

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use aryavarth::{Effect, EntryRef, Sequence, UnixMillis, ValuePart, with_longest_record};
 use aryavarth_acl::Opening;
+use aryavarth_acl::spec::Properties;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_base::containment::uncontained_read;
 use aryavarth_base::heap::Exemption;
@@ -114,7 +115,7 @@ impl Context<'_, '_> {
 
     /// Notes that the key was used, so that others are evicted first.
     pub(super) fn note_use(&self, key: &[u8]) {
-        let is_touch = self.spec.name == "touch";
+        let is_touch = self.spec.has(Properties::ALWAYS_TOUCHES);
         let is_silent = self.caller.flags.no_touch.load(Ordering::Relaxed) && !is_touch;
         if !self.spec.leaves_keys_unused && !is_silent {
             self.data().eviction.uses.note(self.keyspace(), key);

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use aryavarth_acl::spec::Spec;
 use aryavarth_base::clock;
 use aryavarth_resp::Args;
 use parking_lot::RwLock;
@@ -57,12 +58,12 @@ impl Monitors {
         self.are_any.store(!by_worker.is_empty(), Ordering::Relaxed);
     }
 
-    /// Addresses a command of `client` to all monitors. `command` is its original name.
+    /// Addresses a command of `client` to all monitors.
     pub fn show(
         &self,
         client: &Client,
         caller: Caller,
-        command: &'static str,
+        command: &Spec,
         args: Args<'_>,
     ) -> Publication {
         let line: Arc<[u8]> = line(client, caller, command, args).into_bytes().into();
@@ -78,7 +79,7 @@ impl Monitors {
 
 /// A command as Redis shows it: `1339518083.107412 [0 127.0.0.1:60866] "keys" "*"`. The end of a very
 /// long one is left out.
-fn line(client: &Client, caller: Caller, command: &'static str, args: Args<'_>) -> String {
+fn line(client: &Client, caller: Caller, command: &Spec, args: Args<'_>) -> String {
     let now = clock::wall();
     let address = match &client.origin {
         _ if caller == Caller::Script => "lua".to_owned(),
@@ -123,6 +124,7 @@ fn quote(word: &[u8], line: &mut String) {
 
 #[cfg(test)]
 mod tests {
+    use aryavarth_acl::spec::Special;
     use aryavarth_resp::OwnedRequest;
 
     use super::*;
@@ -131,16 +133,17 @@ mod tests {
     #[test]
     fn commands_are_shown_as_redis_does() {
         let client = Clients::default().add(Origin::File("/s".into()), 0, 0);
-        let shown = |command, words: &[&[u8]]| {
+        let shown = |command: &Spec, words: &[&[u8]]| {
             let request = OwnedRequest::of(words.iter().copied());
             let line = line(&client, Caller::Client, command, request.args());
             line.split_once(' ').unwrap().1.to_owned()
         };
         assert_eq!(
-            shown("set", &[b"SET", b"a", b"\"\x01\n\xff"]),
+            shown(&Spec::new("set"), &[b"SET", b"a", b"\"\x01\n\xff"]),
             "[0 unix:/s] \"SET\" \"a\" \"\\\"\\x01\\n\\xff\"\r\n"
         );
-        assert_eq!(shown("auth", &[b"AUTH", b"pw"]), "[0 unix:/s] \"AUTH\" \"(redacted)\"\r\n");
+        let auth = Spec { special: Special::Auth, ..Spec::new("auth") };
+        assert_eq!(shown(&auth, &[b"AUTH", b"pw"]), "[0 unix:/s] \"AUTH\" \"(redacted)\"\r\n");
     }
 
     #[test]
@@ -153,7 +156,10 @@ mod tests {
         all.iter().for_each(|client| monitors.add(client));
         let request = OwnedRequest::of([&b"PING"[..]]);
         assert_eq!(
-            monitors.show(&all[0], Caller::Client, "ping", request.args()).deliveries.len(),
+            monitors
+                .show(&all[0], Caller::Client, &Spec::new("ping"), request.args())
+                .deliveries
+                .len(),
             2
         );
         all.iter().for_each(|client| monitors.remove(client));

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use aryavarth_acl::spec::Spec;
 use aryavarth_base::clock;
 use aryavarth_resp::{Args, OwnedRequest};
 use aryavarth_settings::Hot;
@@ -91,9 +92,8 @@ impl SlowCommand {
     }
 }
 
-/// The words of a command as `SLOWLOG` shows them: shortened, and without secrets. `command` is its
-/// original name.
-pub fn slow_words(command: &'static str, args: Args<'_>, limits: &Hot) -> OwnedRequest {
+/// The words of a command as `SLOWLOG` shows them: shortened, and without secrets.
+pub fn slow_words(command: &Spec, args: Args<'_>, limits: &Hot) -> OwnedRequest {
     let most = limits.slow_words();
     let longest = limits.slow_word_length();
     let shown = if args.len() > most { most - 1 } else { args.len() };

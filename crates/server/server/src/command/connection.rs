@@ -10,7 +10,7 @@
 pub(crate) mod client;
 
 use aryavarth::UnixMillis;
-use aryavarth_acl::spec::{Special, arg};
+use aryavarth_acl::spec::{Properties, RunsOn, Special, arg};
 use aryavarth_acl::{AclStore, LogContext, LogEvent, Reason};
 use aryavarth_base::clock;
 use aryavarth_keyspace::error::{CommandError, CommandResult, clipped};
@@ -24,6 +24,12 @@ use crate::version::REDIS_VERSION;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("ping", ping)
+        .special(Special::Ping)
+        .runs_on(RunsOn::Node)
+        .property(Properties::REPORTS)
+        .property(Properties::NEEDS_NO_KEY_LOCK)
+        .property(Properties::REPLAYABLE)
+        .property(Properties::RUNS_WHILE_SUBSCRIBED)
         .arity(-1)
         .flags("fast")
         .same_everywhere()
@@ -31,12 +37,17 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs("Replies PONG, or with its argument", "1.0.0", "O(1)")
         .arguments(&[arg::string("message").optional()]),
     Command::new("echo", echo)
+        .runs_on(RunsOn::Node)
+        .property(Properties::REPORTS)
         .arity(2)
         .flags("fast loading stale")
         .same_everywhere()
         .docs("Replies with its argument", "1.0.0", "O(N) for N bytes")
         .arguments(&[arg::string("message")]),
     Command::new("auth", auth)
+        .special(Special::Auth)
+        .runs_on(RunsOn::Node)
+        .property(Properties::CHANGES_SESSION)
         .arity(-2)
         .flags("fast noscript loading stale no_auth allow_busy")
         .docs(
@@ -46,6 +57,9 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("username").optional().since("6.0.0"), arg::string("password")]),
     Command::new("hello", hello)
+        .special(Special::Hello)
+        .runs_on(RunsOn::Node)
+        .property(Properties::CHANGES_SESSION)
         .arity(-1)
         .flags("fast noscript loading stale no_auth allow_busy")
         .docs("Chooses the protocol version, can log in, and describes the server", "6.0.0", "O(1)")
@@ -64,6 +78,8 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .optional()]),
     Command::new("reset", reset)
+        .runs_on(RunsOn::Node)
+        .property(Properties::RUNS_WHILE_SUBSCRIBED)
         .arity(1)
         .flags("fast noscript loading stale no_auth allow_busy")
         .in_multi()
@@ -73,11 +89,17 @@ pub(super) const COMMANDS: &[Command] = &[
             "O(N) for N subscriptions, watched keys and queued commands",
         ),
     Command::new("quit", quit)
+        .runs_on(RunsOn::Node)
+        .property(Properties::RUNS_WHILE_SUBSCRIBED)
         .arity(-1)
         .flags("fast noscript loading stale no_auth allow_busy")
         .in_multi()
         .docs("Replies OK, and then disconnects", "1.0.0", "O(1)"),
     Command::new("select", select)
+        .special(Special::Select)
+        .runs_on(RunsOn::Node)
+        .property(Properties::REPLAYABLE)
+        .property(Properties::CHANGES_SESSION)
         .arity(2)
         .flags("fast loading stale")
         .docs("Chooses the database for this connection's later commands", "1.0.0", "O(1)")

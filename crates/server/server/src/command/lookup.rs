@@ -1,6 +1,6 @@
 //! The command of a request, and the errors for unknown ones.
 
-use aryavarth_acl::spec::absent;
+use aryavarth_acl::spec::{Properties, absent};
 use aryavarth_keyspace::Sender;
 use aryavarth_keyspace::error::{CommandError, clipped};
 use aryavarth_resp::Args;
@@ -39,7 +39,7 @@ pub(crate) fn resolve(
 fn unknown_subcommand(spec: &Registered, name: &[u8]) -> CommandError {
     let container = spec.name.to_uppercase();
     let shown = clipped(name);
-    let reason = if spec.name == "cluster" { cluster::refusal(name) } else { None };
+    let reason = if spec.has(Properties::MANAGES_CLUSTER) { cluster::refusal(name) } else { None };
     CommandError::new(match reason {
         Some(reason) => format!("ERR {container} {} is not here: {reason}", shown.to_uppercase()),
         None => format!("ERR unknown subcommand '{shown}'. Try {container} HELP."),

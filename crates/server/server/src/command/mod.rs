@@ -17,6 +17,8 @@ pub(crate) mod lookup;
 #[cfg(test)]
 mod opening_tests;
 pub(crate) mod pubsub;
+#[cfg(test)]
+mod redaction_tests;
 pub mod registry;
 mod renamed;
 mod scripting;

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use aryavarth_acl::spec::flags::Flags;
-use aryavarth_acl::spec::{Channels, arg};
+use aryavarth_acl::spec::{Channels, Properties, Special, arg};
 use aryavarth_commands::help;
 use aryavarth_connections::clients::{Kind, Publication};
 use aryavarth_connections::notify::registry::{Matching, Registry};
@@ -26,6 +26,9 @@ use crate::psync::replica::sentinels;
 use crate::run::ServerContext;
 use crate::run::unit::Effect;
 use crate::server::Server;
+
+/// Length of a channel that patterns are quickly compared with, in bytes.
+const SHORT_CHANNEL: usize = 256;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("subscribe", subscribe)
@@ -78,6 +81,9 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("shardchannel").optional().multiple()]),
     Command::new("publish", publish)
+        .may_take_long_if(|args| args[1].len() > SHORT_CHANNEL)
+        .property(Properties::REPLAYABLE)
+        .property(Properties::PUBLISHES)
         .arity(3)
         .flags("fast pubsub loading stale")
         .channels(Channels::First)
@@ -89,6 +95,8 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("channel"), arg::string("message")]),
     Command::new("spublish", spublish)
+        .property(Properties::REPLAYABLE)
+        .property(Properties::PUBLISHES)
         .arity(3)
         .flags("fast pubsub loading stale")
         .key(1, "not_key")
@@ -104,6 +112,8 @@ pub(super) const COMMANDS: &[Command] = &[
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("pubsub|channels", channels)
+        .may_take_long_if(|args| args.len() > 2)
+        .property(Properties::REPORTS)
         .arity(-2)
         .flags("pubsub loading stale")
         .docs(
@@ -112,12 +122,13 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for N channels with subscribers",
         )
         .arguments(&[arg::pattern("pattern").optional()]),
-    Command::new("pubsub|numpat", count_patterns).arity(2).flags("pubsub loading stale").docs(
-        "Counts the distinct patterns that have subscribers",
-        "2.8.0",
-        "O(1)",
-    ),
+    Command::new("pubsub|numpat", count_patterns)
+        .property(Properties::REPORTS)
+        .arity(2)
+        .flags("pubsub loading stale")
+        .docs("Counts the distinct patterns that have subscribers", "2.8.0", "O(1)"),
     Command::new("pubsub|numsub", count_subscribers)
+        .property(Properties::REPORTS)
         .arity(-2)
         .about_server()
         .flags("pubsub loading stale")
@@ -128,6 +139,8 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("channel").optional().multiple()]),
     Command::new("pubsub|shardchannels", shard_channels)
+        .may_take_long_if(|args| args.len() > 2)
+        .property(Properties::REPORTS)
         .arity(-2)
         .flags("pubsub loading stale")
         .docs(
@@ -137,12 +150,14 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::pattern("pattern").optional()]),
     Command::new("pubsub|shardnumsub", count_shard_subscribers)
+        .property(Properties::REPORTS)
         .arity(-2)
         .about_server()
         .flags("pubsub loading stale")
         .docs("Counts each shard channel's subscribers", "7.0.0", "O(N) for N named channels")
         .arguments(&[arg::string("shardchannel").optional().multiple()]),
     Command::new("pubsub|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .special(Special::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of PUBSUB", "6.2.0", "O(1)"),
@@ -154,10 +169,10 @@ const SUBCOMMANDS: &[Command] = &[
 pub(crate) fn refusal(session: &Session, spec: &Registered) -> Option<CommandError> {
     let is_monitor = session.is_monitor();
     let is_of_keys = spec.flags.intersects(Flags::READONLY.with(Flags::WRITE));
-    if is_monitor && (is_of_keys || ["publish", "spublish"].contains(&spec.name)) {
+    if is_monitor && (is_of_keys || spec.has(Properties::PUBLISHES)) {
         return Some(CommandError::text("ERR Replica can't interact with the keyspace"));
     }
-    let is_allowed = spec.subscribes || ["ping", "quit", "reset"].contains(&spec.name);
+    let is_allowed = spec.subscribes || spec.has(Properties::RUNS_WHILE_SUBSCRIBED);
     let may_mix = session.protocol() == Protocol::Three || !session.client().is_subscriber();
     if is_allowed || may_mix {
         return None;

@@ -140,6 +140,7 @@ const fn gather<H: Copy>(
             while let [sub, rest @ ..] = subcommands {
                 (number, subcommands) = (number + 1, rest);
                 (all[number].spec, functions[number]) = (complete(sub, family, number), sub.run);
+                all[number].spec.properties = sub.spec.properties.with(command.spec.properties);
             }
             (number, declared) = (number + 1, later);
         }
@@ -352,6 +353,7 @@ const fn head_of(name: &[u8]) -> u128 {
 mod tests {
     use aryavarth_acl::spec::absent::absent;
     use aryavarth_acl::spec::arg::{Argument, ArgumentKind};
+    use aryavarth_acl::spec::{Properties, Special};
 
     use super::*;
 
@@ -414,8 +416,27 @@ mod tests {
         assert!(all().enumerate().all(|(place, command)| command.id.index() == place));
         assert_eq!(all().len(), COUNT);
         assert_eq!(commands().count(), COMMAND_COUNT);
-        for (name, special) in aryavarth_acl::spec::Special::NAMES {
-            assert_eq!(find_full(name.as_bytes()).unwrap().special, *special);
+    }
+
+    #[test]
+    fn subcommands_inherit_the_properties_of_their_container() {
+        for command in commands() {
+            assert!(command.subcommands().iter().all(|sub| sub.has(command.properties)));
+        }
+        assert!(find_full(b"client|setname").unwrap().changes_session());
+    }
+
+    #[test]
+    fn properties_agree_with_flags_and_keys() {
+        for command in all() {
+            let name = command.full_name;
+            if command.has(Properties::AUDITED) {
+                assert!(command.flags.contains(Flags::ADMIN), "{name}");
+            }
+            if command.has(Properties::REPORTS) || command.has(Properties::NEEDS_NO_KEY_LOCK) {
+                assert!(command.key_specs.is_empty() && !command.may_write(), "{name}");
+            }
+            assert_eq!(command.special == Special::Help, command.name == "help", "{name}");
         }
     }
 

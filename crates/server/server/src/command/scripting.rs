@@ -2,7 +2,7 @@
 
 pub(super) mod functions;
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, RunsOn, Special, arg};
 use aryavarth_commands::help;
 use aryavarth_commands::keywords::is_flush_mode;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
@@ -22,6 +22,8 @@ pub(crate) const FLAGS: &str = "noscript stale skip_monitor no_mandatory_keys";
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("eval", eval)
+        .special(Special::Eval)
+        .property(Properties::REPLAYABLE)
         .arity(-3)
         .flags(FLAGS)
         .counted_keys(2, 1, "RW access update")
@@ -32,6 +34,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(SCRIPT_ARGUMENTS),
     Command::new("evalsha", eval_sha)
+        .special(Special::EvalSha)
+        .property(Properties::REPLAYABLE)
         .arity(-3)
         .flags(FLAGS)
         .counted_keys(2, 1, "RW access update")
@@ -42,6 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(SHA_ARGUMENTS),
     Command::new("eval_ro", eval)
+        .special(Special::Eval)
         .arity(-3)
         .flags("readonly")
         .flags(FLAGS)
@@ -53,6 +58,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(SCRIPT_ARGUMENTS),
     Command::new("evalsha_ro", eval_sha)
+        .special(Special::EvalSha)
         .arity(-3)
         .flags("readonly")
         .flags(FLAGS)
@@ -86,6 +92,7 @@ const SHA_ARGUMENTS: &[arg::Argument] = &[
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("script|load", load)
+        .property(Properties::REPLAYABLE)
         .arity(3)
         .flags("noscript stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -107,6 +114,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("sha1").multiple()]),
     Command::new("script|flush", flush)
+        .property(Properties::REPLAYABLE)
         .arity(-2)
         .flags("noscript")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -118,11 +126,13 @@ const SUBCOMMANDS: &[Command] = &[
         .optional()
         .since("6.2.0")]),
     Command::new("script|kill", kill)
+        .runs_on(RunsOn::NodeWithScript)
         .arity(2)
         .flags("noscript allow_busy")
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
         .docs("Stops a running script that has not written yet", "2.6.0", "O(1)"),
     Command::new("script|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .special(Special::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of SCRIPT", "5.0.0", "O(1)"),

@@ -1,7 +1,7 @@
 //! `MULTI EXEC DISCARD WATCH UNWATCH`: several commands as one step, and one batch on disk.
 //! [`crate::run::transaction`] runs them.
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, Special, arg};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
 
@@ -12,11 +12,15 @@ use crate::run::transaction::{self, forget_watched};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("multi", multi)
+        .special(Special::Multi)
+        .property(Properties::REPLAYABLE)
         .arity(1)
         .flags("fast noscript loading stale allow_busy")
         .in_multi()
         .docs("Begins to queue commands for a transaction", "1.2.0", "O(1)"),
     Command::new("exec", exec)
+        .special(Special::Exec)
+        .property(Properties::REPLAYABLE)
         .arity(1)
         .flags("noscript loading stale skip_slowlog")
         .in_multi()
@@ -35,6 +39,7 @@ pub(super) const COMMANDS: &[Command] = &[
             "O(N) for N queued commands and watched keys",
         ),
     Command::new("watch", watch)
+        .special(Special::Watch)
         .arity(-2)
         .flags("fast noscript loading stale allow_busy")
         .keys_in(1, -1, 1, "RO")

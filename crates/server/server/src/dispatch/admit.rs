@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aryavarth_acl::spec::flags::Flags;
-use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_acl::spec::{Properties, Spec, Special};
 use aryavarth_base::clock;
 use aryavarth_connections::net::Output;
 use aryavarth_connections::session::Session;
@@ -198,7 +198,7 @@ impl Turn<'_> {
 #[cold]
 fn runs_while_loading(spec: &Registered) -> bool {
     let is_about_keys = spec.is_about_all_keys || spec.may_write();
-    spec.flags.contains(Flags::LOADING) || spec.full_name.starts_with("cluster|") && !is_about_keys
+    spec.flags.contains(Flags::LOADING) || spec.has(Properties::MANAGES_CLUSTER) && !is_about_keys
 }
 
 /// Whether the request of a client, or one of the commands that its `EXEC` runs, satisfies
@@ -219,7 +219,5 @@ fn any_command(
 /// Whether a command may add entries to the index. Redis allows some such commands above `maxmemory`.
 #[cold]
 fn adds_records(spec: &Registered) -> bool {
-    const ALLOWED_BY_REDIS: [&str; 7] =
-        ["xreadgroup", "xclaim", "hgetex", "hexpire", "hpexpire", "hexpireat", "hpexpireat"];
-    spec.flags.contains(Flags::DENYOOM) || ALLOWED_BY_REDIS.iter().any(|it| spec.full_name == *it)
+    spec.flags.contains(Flags::DENYOOM) || spec.has(Properties::ADDS_RECORDS)
 }

@@ -1,5 +1,6 @@
 //! Reads from the replica on this node if another node leads the shard, after `READONLY`.
 
+use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_connections::session::waiting::NeededLeadership;
 use aryavarth_keyspace::ReadFrom;
@@ -14,7 +15,7 @@ impl RoutedRequest<'_, '_> {
     pub(super) fn may_follow(&self) -> bool {
         self.session.reads() != ReadFrom::Leader
             // The cursor is valid only on its node, and the next call may reach another one.
-            && (self.session.reads() != ReadFrom::Local || self.spec.full_name != "scan")
+            && (self.session.reads() != ReadFrom::Local || self.spec.special != Special::Scan)
             && !self.session.is_in_transaction()
             // The replica may lack a write from before the `WATCH`.
             && !self.session.watched().is_remote()

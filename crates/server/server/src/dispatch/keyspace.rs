@@ -1,5 +1,6 @@
 //! Decides whether a command about all keys covers the whole cluster, or the shards of this node.
 
+use aryavarth_acl::spec::Special;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_keyspace::scope::NEEDS_ALL_SHARDS;
 
@@ -16,13 +17,15 @@ const AMBIGUOUS: CommandError = CommandError::text(
 impl RoutedRequest<'_, '_> {
     /// The route of a command without keys. `None` if this node answers it alone.
     pub(super) fn route_to_all_shards(&self) -> Option<Route> {
-        let command = match self.spec.full_name {
-            "dbsize" => KeyspaceCommand::Count,
-            "keys" => KeyspaceCommand::Keys,
-            "scan" => KeyspaceCommand::Scan,
-            "randomkey" => KeyspaceCommand::Random,
-            "flushall" | "flushdb" => KeyspaceCommand::Flush,
-            "info" if self.args.len() == 2 && self.args.is(1, "KEYSPACE") => KeyspaceCommand::Info,
+        let command = match self.spec.special {
+            Special::DbSize => KeyspaceCommand::Count,
+            Special::Keys => KeyspaceCommand::Keys,
+            Special::Scan => KeyspaceCommand::Scan,
+            Special::RandomKey => KeyspaceCommand::Random,
+            Special::FlushAll | Special::FlushDb => KeyspaceCommand::Flush,
+            Special::Info if self.args.len() == 2 && self.args.is(1, "KEYSPACE") => {
+                KeyspaceCommand::Info
+            }
             _ => return None,
         };
         if !self.forwards() {

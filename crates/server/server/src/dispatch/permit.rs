@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use aryavarth_acl::LogContext;
 use aryavarth_acl::spec::flags::Flags;
-use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_acl::spec::{Properties, Spec, Special};
 use aryavarth_connections::net::Output;
 use aryavarth_connections::session::Session;
 use aryavarth_keyspace::Sender;
@@ -50,8 +50,8 @@ impl Turn<'_> {
         args: Args<'_>,
     ) -> CommandResult {
         let is_step = || {
-            session.sender() == Sender::Node && matches!(spec.full_name, "replacedata" | "ft._part")
-                || spec.full_name == "info" && session.client().flags().part().is_some()
+            session.sender() == Sender::Node && spec.has(Properties::SENT_BY_NODES)
+                || spec.special == Special::Info && session.client().flags().part().is_some()
         };
         if matches!(session.sender(), Sender::ForwardingNode | Sender::Node) && !is_step() {
             check_forwardable(spec)?;
@@ -79,7 +79,7 @@ impl Turn<'_> {
             let context = if is_queued { LogContext::Multi } else { LogContext::TopLevel };
             denial::record(&self.server.acl, session, (spec, args), denial, context)
         })?;
-        if session.is_in_transaction() && spec.full_name == "select" {
+        if session.is_in_transaction() && spec.special == Special::Select {
             let number = args.get(1).and_then(integer::parse_i64);
             if let Some(database) = number.and_then(|it| self.server.data.databases().find(it)) {
                 session.select_in_transaction(database);

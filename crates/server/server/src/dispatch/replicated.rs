@@ -11,8 +11,8 @@
 //! - A connection is served by one leader in one term. It is closed when that term ends, as its
 //!   watched keys, subscriptions and cached values would be wrong at the next leader.
 
-use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
+use aryavarth_acl::spec::{Properties, RunsOn, Special};
 use aryavarth_base::clock;
 use aryavarth_connections::net::tunnel::Owner;
 use aryavarth_connections::session::Session;
@@ -61,21 +61,19 @@ fn need(scripting: &Scripting, session: &Session, spec: &Registered) -> Need {
     if !spec.key_specs.is_empty() || spec.is_about_all_keys {
         return Need::Data;
     }
+    if spec.special == Special::Exec && session.transaction().is_some_and(|it| !it.has_errors()) {
+        return Need::Data;
+    }
+    if spec.has(Properties::MANAGES_CLUSTER) {
+        return Need::Operation;
+    }
     let has_chosen_node = matches!(session.reads(), ReadFrom::Replicas { .. });
-    match spec.full_name {
-        "exec" if session.transaction().is_some_and(|it| !it.has_errors()) => Need::Data,
-        "swapdb" => Need::Data,
-        "dumpdata" | "replconf" | "sync" | "psync" => Need::Leader,
-        name if name.starts_with("cluster|") => Need::Operation,
-        "auth" | "hello" | "ping" | "echo" | "select" | "reset" | "quit" | "client|setname"
-        | "client|getname" | "client|setinfo" | "readonly" | "readwrite" | "info" | "role"
-        | "shutdown" => Need::Node,
+    match spec.runs_on {
+        RunsOn::LeaderOfKeys => Need::Data,
+        RunsOn::Leader => Need::Leader,
+        RunsOn::Node => Need::Node,
         // A follower runs the scripts of clients that read from it.
-        "script|kill" | "function|kill" | "function|stats"
-            if scripting.running.oldest().is_some() =>
-        {
-            Need::Node
-        }
+        RunsOn::NodeWithScript if scripting.running.oldest().is_some() => Need::Node,
         _ if has_chosen_node && spec.flags.contains(Flags::ADMIN) => Need::Node,
         _ => Need::Leader,
     }
@@ -133,7 +131,7 @@ impl<'s> Router<'s> {
         need: Need,
     ) -> KeyLocation {
         let leadership = &self.replicated.leadership;
-        if session.is_tunnelled() && spec.full_name == "shutdown" {
+        if session.is_tunnelled() && spec.special == Special::Shutdown {
             return KeyLocation::Decided(Route::Refused(SHUTDOWN_IN_TUNNEL));
         }
         match need {

@@ -23,7 +23,7 @@ use crate::run::Turn;
 /// The class of a command's job.
 fn class_of(spec: &Registered) -> Class {
     // Monitoring must show the load that fills the other pools.
-    if spec.flags.contains(Flags::ADMIN) || spec.full_name == "info" {
+    if spec.flags.contains(Flags::ADMIN) || spec.special == Special::Info {
         Class::Administration
     } else if spec.is_script() {
         Class::Script

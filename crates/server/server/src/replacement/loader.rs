@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
-use aryavarth_acl::spec::Spec;
 use aryavarth_acl::spec::flags::{Flags, KeyFlags};
+use aryavarth_acl::spec::{Spec, Special};
 use aryavarth_connections::session::staging::Staging;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, cmd};
@@ -104,12 +104,12 @@ impl<'s> Loader<'s> {
 
     fn add_one(&mut self, words: Args<'_>, packed: &[u8], offset: u64) -> CommandResult {
         let spec = self.server.acl.commands.of_request(words);
-        match spec.map(|spec| (spec.full_name, spec)) {
-            Some(("select", _)) if words.len() == 2 => self.select(&words[1], offset),
-            Some(("function|load", _)) if words.len() > 2 => {
+        match spec.map(|spec| (spec.special, spec)) {
+            Some((Special::Select, _)) if words.len() == 2 => self.select(&words[1], offset),
+            Some((Special::FunctionLoad, _)) if words.len() > 2 => {
                 self.add_entry(rdb::entry_of_library(words[words.len() - 1].to_vec()))
             }
-            Some(("ft._restore", _)) if words.len() > 2 => {
+            Some((Special::RestoreIndex, _)) if words.len() > 2 => {
                 self.add_entry(index_of_arguments(words.from(2))?)
             }
             Some((_, spec)) if only_writes_keys(spec, words) => {

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::KeyFlags;
 use aryavarth_backup::{Error, Result};
 use aryavarth_resp::{Args, Decoder, cmd};
@@ -48,17 +49,17 @@ struct Transfer {
 
 impl Transfer {
     /// Recognizes the forms in which the change stream has these commands.
-    fn of(name: &str, words: Args<'_>, selected: u16) -> Option<Transfer> {
-        let (database, key) = match name {
-            "rename" => (selected, words.get(2)?),
-            "move" => (database_at(words, 2)?, words.get(1)?),
-            "copy" => (database_at(words, 4).unwrap_or(selected), words.get(2)?),
+    fn of(special: Special, words: Args<'_>, selected: u16) -> Option<Transfer> {
+        let (database, key) = match special {
+            Special::Rename => (selected, words.get(2)?),
+            Special::Move => (database_at(words, 2)?, words.get(1)?),
+            Special::Copy => (database_at(words, 4).unwrap_or(selected), words.get(2)?),
             _ => return None,
         };
         Some(Transfer {
             source: (selected, words.get(1)?.to_vec()),
             destination: (database, key.to_vec()),
-            removes_source: name != "copy",
+            removes_source: special != Special::Copy,
         })
     }
 }
@@ -159,12 +160,12 @@ impl<'s> Writer<'s> {
             }
             (refused, _) => refused.map(|it| it.error),
         };
-        let name = spec.map_or("", |it| it.full_name);
-        if let Some(transfer) = Transfer::of(name, words, command.database) {
+        let special = spec.map_or(Special::None, |it| it.special);
+        if let Some(transfer) = Transfer::of(special, words, command.database) {
             self.follow_transfer(transfer, error);
             return Ok(());
         }
-        self.follow_databases(name, words, command.database);
+        self.follow_databases(special, words, command.database);
         for (key, flags) in keys {
             if let Some(error) = &error {
                 self.corrupt.entry(key).or_insert_with(|| error.clone());
@@ -192,11 +193,11 @@ impl<'s> Writer<'s> {
     }
 
     /// Applies a command that empties or exchanges whole databases to the corrupt keys.
-    fn follow_databases(&mut self, name: &str, words: Args<'_>, selected: u16) {
-        match (name, database_at(words, 1), database_at(words, 2)) {
-            ("flushall", ..) => self.corrupt.clear(),
-            ("flushdb", ..) => self.corrupt.retain(|(database, _), _| *database != selected),
-            ("swapdb", Some(one), Some(other)) => {
+    fn follow_databases(&mut self, special: Special, words: Args<'_>, selected: u16) {
+        match (special, database_at(words, 1), database_at(words, 2)) {
+            (Special::FlushAll, ..) => self.corrupt.clear(),
+            (Special::FlushDb, ..) => self.corrupt.retain(|(database, _), _| *database != selected),
+            (Special::SwapDb, Some(one), Some(other)) => {
                 let swapped = |database| match database {
                     _ if database == one => other,
                     _ if database == other => one,

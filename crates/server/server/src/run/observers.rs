@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::{Categories, Flags};
+use aryavarth_acl::spec::{Properties, Special};
 use aryavarth_connections::notify::monitors::Caller;
 use aryavarth_keyspace::handles::context::{Deferred, Mode};
 use aryavarth_resp::{Args, OwnedRequest};
@@ -53,7 +53,7 @@ fn send(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
         return;
     }
     let client = cx.session.client();
-    let command = cx.spec.full_name;
+    let command = cx.spec;
     cx.after = match cx.after.take() {
         // `EXEC` follows its commands, which the job has yet to run.
         Some(Deferred::Job(job)) if cx.spec.special == Special::Exec => {
@@ -93,7 +93,7 @@ pub(crate) fn remember_reads(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
 #[cold]
 pub(crate) fn end_exception(cx: &mut ServerContext<'_, '_>) {
     let is_over = cx.mode == Mode::Single && !cx.session.is_in_transaction();
-    if is_over && !cx.spec.full_name.starts_with("client|") {
+    if is_over && !cx.spec.has(Properties::KEEPS_CACHING_CHOICE) {
         cx.session.end_caching_exception();
     }
 }

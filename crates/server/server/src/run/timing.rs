@@ -57,10 +57,7 @@ impl Turn<'_> {
         let may_be_slow = !spec.flags.contains(Flags::SKIP_SLOWLOG);
         let slow = || {
             may_be_slow.then(|| {
-                slow_command(
-                    session.client(),
-                    slow_words(spec.full_name, args, self.server.config.hot()),
-                )
+                slow_command(session.client(), slow_words(spec, args, self.server.config.hot()))
             })
         };
         self.server.diagnostics.note_time(took, slow);
@@ -81,10 +78,7 @@ impl Turn<'_> {
         let (_, took) = self.end_of_run();
         let server = self.server;
         server.diagnostics.note_time(took, || {
-            Some(slow_command(
-                session.client(),
-                slow_words(spec.full_name, args, self.server.config.hot()),
-            ))
+            Some(slow_command(session.client(), slow_words(spec, args, self.server.config.hot())))
         });
     }
 
@@ -100,7 +94,7 @@ impl Turn<'_> {
         let took = self.note_waiting(spec, outcome);
         if let Some(slow_from) = self.server.config.hot().slow_from() {
             output.keep_write(self.read_at, took >= slow_from, || {
-                slow_words(spec.full_name, args, self.server.config.hot())
+                slow_words(spec, args, self.server.config.hot())
             });
         }
     }
@@ -118,10 +112,7 @@ impl Turn<'_> {
         let may_be_slow = !spec.flags.contains(Flags::SKIP_SLOWLOG)
             && self.server.config.hot().slow_from().is_some();
         let slow = may_be_slow.then(|| {
-            slow_command(
-                session.client(),
-                slow_words(spec.full_name, args, self.server.config.hot()),
-            )
+            slow_command(session.client(), slow_words(spec, args, self.server.config.hot()))
         });
         let awaited = self.awaited(session, kind);
         Unfinished { command: spec.id, began, awaited, outcome, slow }

@@ -13,7 +13,7 @@ mod role_change;
 
 use aryavarth::UnixMillis;
 use aryavarth_acl::spec::flags::{Categories, Flags};
-use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_acl::spec::{Properties, Spec, Special};
 use aryavarth_acl::{Denial, LogContext};
 use aryavarth_connections::notify::Notifier;
 use aryavarth_connections::session::watched_keys::{Watched, WatchedKeys};
@@ -56,8 +56,6 @@ const COLLECTIONS: [Categories; 6] = [
     Categories::STREAM,
     Categories::GEO,
 ];
-/// Length of a channel that patterns are quickly compared with, in bytes.
-const SHORT_CHANNEL: usize = 256;
 
 /// Watches keys, and replies once all are watched. With many keys, the command runs again after other
 /// connections were served, and continues.
@@ -205,17 +203,11 @@ fn can_run_again(spec: &Spec) -> bool {
 }
 
 fn may_take_long((spec, args): (&Spec, Args<'_>)) -> bool {
-    match spec.full_name {
-        "keys" | "scan" | "lcs" | "sort" | "sort_ro" => true,
-        "publish" => args[1].len() > SHORT_CHANNEL,
-        "pubsub|channels" | "pubsub|shardchannels" => args.len() > 2,
-        name if name.starts_with("function|") => true,
-        _ if spec.categories.contains(Categories::JSON) => true,
-        _ => {
-            let is_of_collection = COLLECTIONS.iter().any(|it| spec.categories.contains(*it));
-            is_of_collection && !spec.flags.contains(Flags::FAST)
-        }
-    }
+    let is_of_collection = COLLECTIONS.iter().any(|it| spec.categories.contains(*it));
+    spec.has(Properties::MAY_TAKE_LONG)
+        || spec.may_take_long_if.is_some_and(|is_long| is_long(args))
+        || spec.categories.contains(Categories::JSON)
+        || is_of_collection && !spec.flags.contains(Flags::FAST)
 }
 
 /// Whether a transaction has a command that may take long, and cannot leave its worker once it has begun.
@@ -237,12 +229,8 @@ pub(crate) fn class_of(transaction: &Transaction) -> Class {
 
 /// Whether a transaction only manages users, settings and connections. It waits for no lock of keys.
 pub(crate) fn only_administers(transaction: &Transaction) -> bool {
-    transaction.commands().all(|(spec, _)| {
-        let name = spec.full_name;
-        name.starts_with("acl|")
-            || name.starts_with("config|")
-            || ["client|kill", "ping"].contains(&name)
-    }) && transaction.has(Flags::ADMIN)
+    transaction.commands().all(|(spec, _)| spec.has(Properties::NEEDS_NO_KEY_LOCK))
+        && transaction.has(Flags::ADMIN)
 }
 
 /// Whether a transaction can run again after it has missed a record.
@@ -253,9 +241,8 @@ pub(crate) fn is_repeatable(transaction: &Transaction) -> bool {
 /// Whether a transaction changes the users or settings of a replicated server. It must hold neither
 /// a worker nor a queue then.
 fn waits_for_nodes(replicated: Option<&Replicated>, transaction: &Transaction) -> bool {
-    const CHANGES: [&str; 5] = ["config|set", "acl|setuser", "acl|deluser", "acl|load", "acl|save"];
     replicated.is_some()
-        && transaction.commands().any(|(spec, _)| CHANGES.contains(&spec.full_name))
+        && transaction.commands().any(|(spec, _)| spec.has(Properties::WAITS_FOR_NODES))
         && !role_change::is_role_change(transaction)
 }
 
@@ -341,7 +328,7 @@ fn run_each(
         });
         elements += cx.turn.access.element_reads().count();
         may_have_changed_users |=
-            spec.flags.contains(Flags::ADMIN) && spec.full_name.starts_with("acl|");
+            spec.flags.contains(Flags::ADMIN) && spec.has(Properties::MANAGES_USERS);
         let Err(error) = result else { continue };
         if is_ended_by(&error, transaction, cx.session) {
             return Err(error);

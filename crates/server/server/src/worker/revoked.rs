@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use aryavarth_acl::spec::Special;
 use aryavarth_acl::{AclStore, User};
 use aryavarth_connections::session::Session;
 use aryavarth_keyspace::Sender;
@@ -57,12 +58,12 @@ pub(super) fn has_lost_job(acl: &AclStore, session: &Session, job: Purpose) -> b
 
 /// Whether the client receives a stream, such as `MONITOR`, and has lost the permission for it.
 fn has_lost_stream(session: &Session) -> bool {
-    let may_run_any = |names: &[&str]| {
-        registry::all().filter(|command| names.contains(&command.full_name)).any(|command| {
+    let may_run_any = |special: Special| {
+        registry::all().filter(|command| command.special == special).any(|command| {
             let words = [command.full_name];
             session.user().permits(command, &words[..], session.database()).is_ok()
         })
     };
-    session.client().is_monitor() && !may_run_any(&["monitor"])
-        || session.has_transfer() && !may_run_any(&["psync", "sync"])
+    session.client().is_monitor() && !may_run_any(Special::Monitor)
+        || session.has_transfer() && !may_run_any(Special::Sync)
 }

@@ -9,8 +9,8 @@
 
 use std::sync::Arc;
 
-use aryavarth_acl::spec::Spec;
 use aryavarth_acl::spec::flags::{Categories, Flags};
+use aryavarth_acl::spec::{Properties, Spec, Special};
 use aryavarth_resp::{Command, Value, split_inline};
 use axum::Extension;
 use axum::body::Body;
@@ -25,15 +25,6 @@ use super::commands::MAX_BODY;
 use super::json::{self, Answer, Json, Refusal};
 use super::{Console, connection};
 use crate::command::registry;
-
-/// The commands without keys that the prompt runs. They change nothing, and show no password.
-const REPORTS: &str = "ping echo time info role lastsave dbsize scan keys randomkey \
-    command command|count command|docs command|info command|list command|getkeys \
-    command|getkeysandflags acl|whoami acl|cat client|list slowlog|get slowlog|len \
-    latency|latest latency|history latency|doctor latency|histogram memory|stats memory|doctor \
-    pubsub|channels pubsub|numsub pubsub|numpat pubsub|shardchannels pubsub|shardnumsub \
-    cluster|info cluster|nodes cluster|shards cluster|slots cluster|myid cluster|keyslot \
-    cluster|countkeysinslot cluster|getkeysinslot";
 
 const WAITS: &str = "The prompt runs no command that waits: an element could be lost when the \
     request ends. Use the form that does not wait, such as LPOP, or XREAD without BLOCK.";
@@ -81,19 +72,19 @@ fn effect(spec: &Spec, words: &[Vec<u8>]) -> Result<Effect, &'static str> {
     let name = spec.full_name;
     // A command with subcommands, but without one, only answers with an error.
     let is_container = registry::find_full(name.as_bytes()).is_some_and(|it| it.has_subcommands());
-    if REPORTS.split_whitespace().any(|it| it == name) || spec.name == "help" || is_container {
+    if spec.has(Properties::REPORTS) || spec.special == Special::Help || is_container {
         return Ok(Effect::Reads);
     }
-    let waits = match name {
-        "xread" | "xreadgroup" => words.iter().any(|word| word.eq_ignore_ascii_case(b"BLOCK")),
-        _ => spec.flags.contains(Flags::BLOCKING),
+    let waits = match spec.has(Properties::BLOCKS_ONLY_ON_REQUEST) {
+        true => words.iter().any(|word| word.eq_ignore_ascii_case(b"BLOCK")),
+        false => spec.flags.contains(Flags::BLOCKING),
     };
     let is_in = |categories| spec.categories.intersects(categories);
-    let keeps_keys = name == "ft.dropindex" && words.len() <= 2;
+    let keeps_keys = spec.special == Special::DropIndex && words.len() <= 2;
     let may_remove_keys = spec.is_about_all_keys && spec.writes_all_keys() && !keeps_keys;
     if waits {
         Err(WAITS)
-    } else if spec.subscribes || name == "monitor" {
+    } else if spec.subscribes || spec.special == Special::Monitor {
         Err(LISTENS)
     } else if is_in(Categories::ADMIN.with(Categories::SCRIPTING).with(Categories::PUBSUB)) {
         Err(ADMINISTERS)

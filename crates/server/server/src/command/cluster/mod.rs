@@ -21,7 +21,7 @@ use admin::{
     drain, enable_sharding, finalize, init, meet, rebalance, recover, remove, replication_factor,
     set_address, transfer, undrain,
 };
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, RunsOn, Special, arg};
 use aryavarth_commands::help;
 use aryavarth_keyspace::ReadFrom;
 use aryavarth_keyspace::error::{CommandError, CommandResult, LOADING, clipped, parse_integer};
@@ -38,12 +38,15 @@ use crate::one_server;
 use crate::run::ServerContext;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::container("cluster", SUBCOMMANDS).docs(
+    Command::container("cluster", SUBCOMMANDS).property(Properties::MANAGES_CLUSTER).docs(
         "Shows and changes the nodes and shards of a cluster",
         "3.0.0",
         "See each subcommand",
     ),
     Command::new("readonly", read_only)
+        .special(Special::ReadOnly)
+        .runs_on(RunsOn::Node)
+        .property(Properties::CHANGES_SESSION)
         .arity(-1)
         .flags("fast loading stale")
         .categories("connection")
@@ -54,6 +57,9 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::integer("milliseconds").token("MAXSTALENESS").optional()]),
     Command::new("readwrite", read_write)
+        .special(Special::ReadWrite)
+        .runs_on(RunsOn::Node)
+        .property(Properties::CHANGES_SESSION)
         .arity(1)
         .flags("fast loading stale")
         .categories("connection")
@@ -67,6 +73,7 @@ pub(super) const COMMANDS: &[Command] = &[
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("cluster|slots", slots)
+        .property(Properties::REPORTS)
         .arity(2)
         .flags("loading stale")
         .tips(&["nondeterministic_output"])
@@ -77,6 +84,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .deprecated("7.0.0", "`CLUSTER SHARDS`"),
     Command::new("cluster|shards", shards)
+        .property(Properties::REPORTS)
         .arity(2)
         .flags("loading stale")
         .tips(&["nondeterministic_output"])
@@ -86,6 +94,7 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for N nodes and shards",
         ),
     Command::new("cluster|nodes", nodes)
+        .property(Properties::REPORTS)
         .arity(2)
         .flags("stale")
         .tips(&["nondeterministic_output"])
@@ -95,6 +104,7 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for N nodes and shards",
         ),
     Command::new("cluster|info", info)
+        .property(Properties::REPORTS)
         .arity(2)
         .flags("stale")
         .tips(&["nondeterministic_output"])
@@ -103,7 +113,7 @@ const SUBCOMMANDS: &[Command] = &[
             "3.0.0",
             "O(N) for N nodes and shards",
         ),
-    Command::new("cluster|myid", my_id).arity(2).flags("stale").docs(
+    Command::new("cluster|myid", my_id).property(Properties::REPORTS).arity(2).flags("stale").docs(
         "Names this node",
         "3.0.0",
         "O(1)",
@@ -114,11 +124,13 @@ const SUBCOMMANDS: &[Command] = &[
         "O(1)",
     ),
     Command::new("cluster|keyslot", key_slot)
+        .property(Properties::REPORTS)
         .arity(3)
         .flags("stale")
         .docs("Computes the slot to which a key belongs", "3.0.0", "O(N) for N bytes of the key")
         .arguments(&[arg::string("key")]),
     Command::new("cluster|countkeysinslot", count_keys_in_slot)
+        .property(Properties::REPORTS)
         .arity(3)
         .flags("stale")
         .docs(
@@ -128,6 +140,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::integer("slot")]),
     Command::new("cluster|getkeysinslot", get_keys_in_slot)
+        .property(Properties::REPORTS)
         .arity(4)
         .flags("stale")
         .tips(&["nondeterministic_output"])
@@ -166,6 +179,7 @@ const SUBCOMMANDS: &[Command] = &[
         .deprecated("5.0.0", "`CLUSTER REPLICAS`")
         .arguments(&[arg::string("node-id")]),
     Command::new("cluster|repair", repair)
+        .property(Properties::AUDITED)
         .arity(3)
         .flags("write admin noscript")
         .key(2, "RW access update")
@@ -185,6 +199,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::token("groups", "GROUPS").optional()]),
     Command::new("cluster|drain", drain)
+        .property(Properties::AUDITED)
         .arity(-3)
         .flags("admin noscript stale no_multi")
         .docs(
@@ -194,11 +209,13 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::integer("id"), arg::token("force", "FORCE").optional()]),
     Command::new("cluster|undrain", undrain)
+        .property(Properties::AUDITED)
         .arity(3)
         .flags("admin noscript stale no_multi")
         .docs("Ends the drain of a node, which stays in the cluster", "7.2.0", "O(1)")
         .arguments(&[arg::integer("id")]),
     Command::new("cluster|set-address", set_address)
+        .property(Properties::AUDITED)
         .arity(4)
         .flags("admin noscript stale no_multi")
         .docs(
@@ -208,6 +225,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::integer("id"), arg::string("peer-address")]),
     Command::new("cluster|recover", recover)
+        .property(Properties::AUDITED)
         .arity(-2)
         .flags("admin noscript stale no_multi")
         .docs(
@@ -217,6 +235,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("code").token("CONFIRM").optional()]),
     Command::new("cluster|remove", remove)
+        .property(Properties::AUDITED)
         .arity(-3)
         .flags("admin noscript stale no_multi")
         .docs(
@@ -230,6 +249,7 @@ const SUBCOMMANDS: &[Command] = &[
                 .optional(),
         ]),
     Command::new("cluster|rebalance", rebalance)
+        .property(Properties::AUDITED)
         .arity(2)
         .flags("admin noscript stale no_multi")
         .docs(
@@ -238,6 +258,7 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for N shards",
         ),
     Command::new("cluster|finalize", finalize)
+        .property(Properties::AUDITED)
         .arity(2)
         .flags("admin noscript stale no_multi")
         .docs(
@@ -246,6 +267,7 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for N nodes",
         ),
     Command::new("cluster|transfer", transfer)
+        .property(Properties::AUDITED)
         .arity(4)
         .flags("admin noscript stale no_multi")
         .docs(
@@ -258,6 +280,7 @@ const SUBCOMMANDS: &[Command] = &[
             arg::integer("id"),
         ]),
     Command::new("cluster|init", init)
+        .property(Properties::AUDITED)
         .arity(-2)
         .flags("admin noscript stale no_multi")
         .docs(
@@ -275,6 +298,7 @@ const SUBCOMMANDS: &[Command] = &[
             .optional(),
         ]),
     Command::new("cluster|meet", meet)
+        .property(Properties::AUDITED)
         .arity(4)
         .flags("admin noscript stale no_multi")
         .docs(
@@ -284,6 +308,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::block("member", &[arg::string("host"), arg::integer("port")])]),
     Command::new("cluster|replication-factor", replication_factor)
+        .property(Properties::AUDITED)
         .arity(3)
         .flags("admin noscript stale no_multi")
         .docs(
@@ -293,10 +318,12 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::integer("nodes")]),
     Command::new("cluster|enable-sharding", enable_sharding)
+        .property(Properties::AUDITED)
         .arity(2)
         .flags("admin noscript stale no_multi")
         .docs("Turns a replicated server into a sharded cluster, permanently", "7.2.0", "O(1)"),
     Command::new("cluster|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .special(Special::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of CLUSTER", "5.0.0", "O(1)"),

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aryavarth_acl::spec::arg::{self, Argument};
+use aryavarth_acl::spec::{Properties, RunsOn, Special};
 use aryavarth_commands::counts::parse_count;
 use aryavarth_commands::help;
 use aryavarth_commands::keywords::one_of;
@@ -29,11 +30,10 @@ use self::tracking::{caching, get_redirection, tracking, tracking_info};
 use crate::command::{Command, registry};
 use crate::run::ServerContext;
 
-pub(crate) const COMMANDS: &[Command] = &[Command::container("client", SUBCOMMANDS).docs(
-    "Shows and controls connections",
-    "2.4.0",
-    "See each subcommand",
-)];
+pub(crate) const COMMANDS: &[Command] = &[Command::container("client", SUBCOMMANDS)
+    .property(Properties::KEEPS_CACHING_CHOICE)
+    .property(Properties::CHANGES_SESSION)
+    .docs("Shows and controls connections", "2.4.0", "See each subcommand")];
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("client|id", id).arity(2).flags("noscript loading stale").docs(
@@ -47,6 +47,7 @@ const SUBCOMMANDS: &[Command] = &[
         .tips(&["nondeterministic_output"])
         .docs("Describes this connection, as a line of CLIENT LIST", "6.2.0", "O(1)"),
     Command::new("client|list", list)
+        .property(Properties::REPORTS)
         .arity(-2)
         .flags("admin noscript loading stale")
         .tips(&["nondeterministic_output"])
@@ -70,6 +71,7 @@ const SUBCOMMANDS: &[Command] = &[
                 .since("6.2.0"),
         ]),
     Command::new("client|kill", kill)
+        .property(Properties::NEEDS_NO_KEY_LOCK)
         .arity(-3)
         .flags("admin noscript loading stale")
         .docs(
@@ -109,6 +111,7 @@ const SUBCOMMANDS: &[Command] = &[
             ],
         )]),
     Command::new("client|setname", set_name)
+        .runs_on(RunsOn::Node)
         .arity(3)
         .flags("noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -119,12 +122,13 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("noscript loading stale allow_busy")
         .docs("Accepts the capabilities that a client of Valkey announces", "8.0.0", "O(1)")
         .arguments(&[arg::string("capability").multiple()]),
-    Command::new("client|getname", get_name).arity(2).flags("noscript loading stale").docs(
-        "Reads the name that CLIENT SETNAME gave this connection",
-        "2.6.9",
-        "O(1)",
-    ),
+    Command::new("client|getname", get_name)
+        .runs_on(RunsOn::Node)
+        .arity(2)
+        .flags("noscript loading stale")
+        .docs("Reads the name that CLIENT SETNAME gave this connection", "2.6.9", "O(1)"),
     Command::new("client|setinfo", set_info)
+        .runs_on(RunsOn::Node)
         .arity(4)
         .flags("noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -144,6 +148,7 @@ const SUBCOMMANDS: &[Command] = &[
         .docs("Keeps this connection's commands from marking keys as used", "7.2.0", "O(1)")
         .arguments(&[arg::one_of("enabled", ON_OR_OFF)]),
     Command::new("client|pause", pause)
+        .special(Special::ClientPause)
         .arity(-3)
         .flags("admin noscript loading stale")
         .docs(
@@ -157,11 +162,11 @@ const SUBCOMMANDS: &[Command] = &[
                 .optional()
                 .since("6.2.0"),
         ]),
-    Command::new("client|unpause", unpause).arity(2).flags("admin noscript loading stale").docs(
-        "Ends a CLIENT PAUSE early",
-        "6.2.0",
-        "O(N) for N waiting clients",
-    ),
+    Command::new("client|unpause", unpause)
+        .special(Special::ClientUnpause)
+        .arity(2)
+        .flags("admin noscript loading stale")
+        .docs("Ends a CLIENT PAUSE early", "6.2.0", "O(N) for N waiting clients"),
     Command::new("client|reply", reply)
         .arity(3)
         .flags("noscript loading stale")
@@ -230,6 +235,7 @@ const SUBCOMMANDS: &[Command] = &[
         "O(1)",
     ),
     Command::new("client|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .special(Special::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of CLIENT", "5.0.0", "O(1)"),

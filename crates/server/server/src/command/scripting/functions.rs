@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, RunsOn, Special, arg};
 use aryavarth_base::clock;
 use aryavarth_base::containment::contain;
 use aryavarth_commands::help;
@@ -34,6 +34,7 @@ const TO_ALL: &[&str] = &["request_policy:all_shards", "response_policy:all_succ
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("fcall", call)
+        .special(Special::Fcall)
         .arity(-3)
         .flags(FLAGS)
         .counted_keys(2, 1, "RW access update")
@@ -44,6 +45,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(ARGUMENTS),
     Command::new("fcall_ro", call)
+        .special(Special::Fcall)
         .arity(-3)
         .flags("readonly")
         .flags(FLAGS)
@@ -54,7 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             "That of the Lua code, and of the commands that it calls",
         )
         .arguments(ARGUMENTS),
-    Command::container("function", SUBCOMMANDS).docs(
+    Command::container("function", SUBCOMMANDS).property(Properties::MAY_TAKE_LONG).docs(
         "Manages the stored libraries of Lua functions",
         "7.0.0",
         "See each subcommand",
@@ -70,6 +72,7 @@ const ARGUMENTS: &[arg::Argument] = &[
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("function|load", load)
+        .special(Special::FunctionLoad)
         .arity(-3)
         .flags(CHANGE)
         .flags("denyoom")
@@ -137,6 +140,7 @@ const SUBCOMMANDS: &[Command] = &[
             .optional(),
         ]),
     Command::new("function|stats", stats)
+        .runs_on(RunsOn::NodeWithScript)
         .arity(2)
         .flags("noscript allow_busy")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
@@ -146,11 +150,13 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for N libraries",
         ),
     Command::new("function|kill", kill)
+        .runs_on(RunsOn::NodeWithScript)
         .arity(2)
         .flags("noscript allow_busy")
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
         .docs("Stops a running function that has not written yet", "7.0.0", "O(1)"),
     Command::new("function|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .special(Special::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of FUNCTION", "7.0.0", "O(1)"),

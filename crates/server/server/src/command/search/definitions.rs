@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use aryavarth_acl::spec::{Properties, Special};
 use aryavarth_indexer::{Definition, command_error};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::context::Mode;
@@ -30,12 +31,12 @@ pub(crate) const COMMANDS: &[Command] = &[
         SCAN,
     ),
     changing("ft.alter", alter, -6).flags("denyoom").docs("Adds fields to an index", "8.0.0", SCAN),
-    changing("ft.dropindex", drop_index, -2).about_all_keys().docs(
+    changing("ft.dropindex", drop_index, -2).special(Special::DropIndex).about_all_keys().docs(
         "Removes an index; with DD also its keys",
         "8.0.0",
         "O(1), or O(N) for N keys",
     ),
-    changing("ft.drop", drop_index, -2)
+    changing("ft.drop", drop_with_keys, -2)
         .about_all_keys()
         .docs("Removes an index, and its keys unless KEEPDOCS follows", "8.0.0", "O(N) for N keys")
         .deprecated("8.0.0", "`FT.DROPINDEX`"),
@@ -47,7 +48,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("Deletes a key, if the index exists", "8.0.0", "O(1)")
         .deprecated("8.0.0", "`DEL`"),
     changing("ft.aliasadd", add_alias, 3).docs("Gives an index another name", "8.0.0", "O(1)"),
-    changing("ft.aliasupdate", add_alias, 3).docs("Moves an alias to an index", "8.0.0", "O(1)"),
+    changing("ft.aliasupdate", update_alias, 3).docs("Moves an alias to an index", "8.0.0", "O(1)"),
     changing("ft.aliasdel", remove_alias, 2).docs("Removes an alias", "8.0.0", "O(1)"),
     Command::new("ft._list", list).arity(1).flags("readonly").docs(
         "Names all indexes",
@@ -64,29 +65,34 @@ pub(crate) const COMMANDS: &[Command] = &[
         "8.0.0",
         "O(N) for N indexes",
     ),
-    changing("ft._restore", restore, -4).flags("denyoom no_multi").docs(
-        "For `aryavarth import` and backups: adds a definition of FT._DUMP",
+    changing("ft._restore", restore, -4)
+        .special(Special::RestoreIndex)
+        .flags("denyoom no_multi")
+        .docs("For `aryavarth import` and backups: adds a definition of FT._DUMP", "8.0.0", SCAN),
+    changing("ft._createifnx", create, -5).property(Properties::IDEMPOTENT).docs(
+        "As FT.CREATE, for a replica",
         "8.0.0",
         SCAN,
     ),
-    changing("ft._createifnx", create, -5).docs("As FT.CREATE, for a replica", "8.0.0", SCAN),
-    changing("ft._alterifnx", alter, -6).docs("As FT.ALTER, for a replica", "8.0.0", SCAN),
-    changing("ft._dropindexifx", drop_index, -2).about_all_keys().docs(
-        "As FT.DROPINDEX, for a replica",
+    changing("ft._alterifnx", alter, -6).property(Properties::IDEMPOTENT).docs(
+        "As FT.ALTER, for a replica",
         "8.0.0",
-        "O(1)",
+        SCAN,
     ),
-    changing("ft._dropifx", drop_index, -2).about_all_keys().docs(
-        "As FT.DROP, for a replica",
-        "8.0.0",
-        "O(1)",
-    ),
-    changing("ft._aliasaddifnx", add_alias, 3).docs(
+    changing("ft._dropindexifx", drop_index, -2)
+        .property(Properties::IDEMPOTENT)
+        .about_all_keys()
+        .docs("As FT.DROPINDEX, for a replica", "8.0.0", "O(1)"),
+    changing("ft._dropifx", drop_with_keys, -2)
+        .property(Properties::IDEMPOTENT)
+        .about_all_keys()
+        .docs("As FT.DROP, for a replica", "8.0.0", "O(1)"),
+    changing("ft._aliasaddifnx", update_alias, 3).property(Properties::IDEMPOTENT).docs(
         "As FT.ALIASADD, for a replica",
         "8.0.0",
         "O(1)",
     ),
-    changing("ft._aliasdelifx", remove_alias, 2).docs(
+    changing("ft._aliasdelifx", remove_alias, 2).property(Properties::IDEMPOTENT).docs(
         "As FT.ALIASDEL, for a replica",
         "8.0.0",
         "O(1)",
@@ -99,7 +105,7 @@ const fn changing(name: &'static str, run: ServerHandler, arity: i32) -> Command
 
 /// Whether the command is one for a replica, which may get it twice.
 fn is_repeatable(cx: &ServerContext<'_, '_>) -> bool {
-    cx.spec.name.starts_with("ft._")
+    cx.spec.has(Properties::IDEMPOTENT)
 }
 
 /// Changes the definitions on another thread, and replies `OK` once that is durable.
@@ -186,16 +192,33 @@ fn alter(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     })
 }
 
-/// `FT.DROPINDEX index [DD]`, `FT.DROP index [KEEPDOCS]`
+/// `FT.DROPINDEX index [DD]`
 fn drop_index(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let is_old = matches!(cx.spec.name, "ft.drop" | "ft._dropifx");
+    remove_index(cx, args, reply, false)
+}
+
+/// `FT.DROP index [KEEPDOCS]`
+fn drop_with_keys(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    remove_index(cx, args, reply, true)
+}
+
+fn remove_index(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+    removes_keys_by_default: bool,
+) -> CommandResult {
     let removes_keys = match args.get(2).map(<[u8]>::to_ascii_uppercase).as_deref() {
         _ if args.len() > 3 => return Err(CommandError::Syntax),
-        None | Some(b"") => is_old,
+        None | Some(b"") => removes_keys_by_default,
         Some(b"DD") => true,
         Some(b"KEEPDOCS" | b"_FORCEKEEPDOCS") => false,
         Some(_) => return Err(CommandError::Syntax),
@@ -262,11 +285,29 @@ fn delete_key(
     Ok(())
 }
 
-/// `FT.ALIASADD alias index`, `FT.ALIASUPDATE alias index`
+/// `FT.ALIASADD alias index`
 fn add_alias(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
+) -> CommandResult {
+    set_alias(cx, args, reply, false)
+}
+
+/// `FT.ALIASUPDATE alias index`
+fn update_alias(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    set_alias(cx, args, reply, true)
+}
+
+fn set_alias(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+    may_move: bool,
 ) -> CommandResult {
     const MISSING: IfMissing = IfMissing::Text("Unknown index name (or name is an alias itself)");
     if find(cx, &args[2], MISSING)?.name != args[2] {
@@ -275,7 +316,6 @@ fn add_alias(
     Definition::check_name(&args[1]).map_err(command_error)?;
     let alias = args[1].to_vec();
     let name = args[2].to_vec();
-    let may_move = cx.spec.name != "ft.aliasadd";
     change(cx, reply, move |catalog| {
         if catalog.indexes.contains_key(&alias) {
             return Err(CommandError::text("Alias conflicts with an existing index name"));

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use aryavarth_acl::spec::Properties;
 use aryavarth_base::containment::contain;
 use aryavarth_indexer::{Definition, answer_for, command_error};
 use aryavarth_keyspace::Sender;
@@ -50,6 +51,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .deprecated("8.0.0", "`HGETALL`"),
     // Without the category, it gets another thread than the search that waits for it.
     Command::new("ft._part", part)
+        .property(Properties::SENT_BY_NODES)
         .arity(-5)
         .flags("readonly noscript no_multi")
         .categories("dangerous")

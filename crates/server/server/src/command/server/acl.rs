@@ -8,7 +8,7 @@
 //! On a replicated server, they change the cluster-wide users.
 
 use aryavarth::UnixMillis;
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, Special, arg};
 use aryavarth_acl::{
     Basis, LogEntry, SelectorDescription, commands_in, dry_run as acl_dry_run, generate_password,
 };
@@ -24,18 +24,17 @@ use crate::command::{Command, registry};
 use crate::run::ServerContext;
 use crate::server::Server;
 
-pub(crate) const COMMANDS: &[Command] = &[Command::container("acl", SUBCOMMANDS).docs(
-    "Manages users and their permissions",
-    "6.0.0",
-    "See each subcommand",
-)];
+pub(crate) const COMMANDS: &[Command] = &[Command::container("acl", SUBCOMMANDS)
+    .property(Properties::NEEDS_NO_KEY_LOCK)
+    .property(Properties::MANAGES_USERS)
+    .docs("Manages users and their permissions", "6.0.0", "See each subcommand")];
 
 const SUBCOMMANDS: &[Command] = &[
-    Command::new("acl|whoami", who_am_i).arity(2).flags("noscript loading stale").docs(
-        "Names the user of this connection",
-        "6.0.0",
-        "O(1)",
-    ),
+    Command::new("acl|whoami", who_am_i)
+        .property(Properties::REPORTS)
+        .arity(2)
+        .flags("noscript loading stale")
+        .docs("Names the user of this connection", "6.0.0", "O(1)"),
     Command::new("acl|list", list).arity(2).flags("admin noscript loading stale").docs(
         "Prints each user as a line of rules",
         "6.0.0",
@@ -56,6 +55,9 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("username")]),
     Command::new("acl|setuser", set_user)
+        .special(Special::AclSetUser)
+        .property(Properties::AUDITED)
+        .property(Properties::WAITS_FOR_NODES)
         .arity(-3)
         .flags("admin noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -66,6 +68,8 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("username"), arg::string("rule").optional().multiple()]),
     Command::new("acl|deluser", delete_users)
+        .property(Properties::AUDITED)
+        .property(Properties::WAITS_FOR_NODES)
         .arity(-3)
         .flags("admin noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -76,16 +80,20 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("username").multiple()]),
     Command::new("acl|cat", categories)
+        .property(Properties::REPORTS)
+        .property(Properties::HAS_NO_SECRETS)
         .arity(-2)
         .flags("noscript loading stale")
         .docs("Names all categories, or the commands of one", "6.0.0", "O(N) for N known commands")
         .arguments(&[arg::string("categoryname").optional()]),
     Command::new("acl|genpass", generate)
+        .property(Properties::HAS_NO_SECRETS)
         .arity(-2)
         .flags("noscript loading stale")
         .docs("Draws a random password in hexadecimal digits; 256 bits by default", "6.0.0", "O(1)")
         .arguments(&[arg::integer("bits").optional()]),
     Command::new("acl|log", log)
+        .property(Properties::HAS_NO_SECRETS)
         .arity(-2)
         .flags("admin noscript loading stale")
         .docs(
@@ -99,15 +107,22 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .optional()]),
     Command::new("acl|save", save)
+        .property(Properties::AUDITED)
+        .property(Properties::WAITS_FOR_NODES)
         .arity(2)
         .flags("admin noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .docs("Writes the users to aclfile", "6.0.0", "O(N) for N rules of all users"),
-    Command::new("acl|load", load).arity(2).flags("admin noscript loading stale").docs(
-        "Replaces the users by those in aclfile, if all its lines are valid",
-        "6.0.0",
-        "O(N) for N rules of all users",
-    ),
+    Command::new("acl|load", load)
+        .property(Properties::AUDITED)
+        .property(Properties::WAITS_FOR_NODES)
+        .arity(2)
+        .flags("admin noscript loading stale")
+        .docs(
+            "Replaces the users by those in aclfile, if all its lines are valid",
+            "6.0.0",
+            "O(N) for N rules of all users",
+        ),
     Command::new("acl|dryrun", dry_run)
         .arity(-4)
         .about_server()
@@ -126,6 +141,7 @@ const SUBCOMMANDS: &[Command] = &[
     cluster_wide::DELETE_USERS,
     cluster_wide::UNSET_USERS,
     Command::new("acl|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .special(Special::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of ACL", "6.0.0", "O(1)"),

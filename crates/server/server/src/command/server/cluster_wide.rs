@@ -1,7 +1,7 @@
 //! `CONFIG CLUSTER-SET CLUSTER-UNSET` and `ACL CLUSTER-SETUSER CLUSTER-DELUSER CLUSTER-UNSETUSER`:
 //! settings and users of all nodes. The reply is sent once the reachable nodes have applied the change.
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, Special, arg};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::{SetError, shared_name};
@@ -14,6 +14,8 @@ use crate::run::ServerContext;
 const FLAGS: &str = "admin noscript stale no_multi";
 
 pub(super) const SET: Command = Command::new("config|cluster-set", set)
+    .special(Special::ConfigSet)
+    .property(Properties::AUDITED)
     .arity(-4)
     .flags(FLAGS)
     .docs("Changes settings on all nodes", "7.2.0", "O(N) for N cluster-wide settings and users")
@@ -34,6 +36,7 @@ fn set(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
 }
 
 pub(super) const UNSET: Command = Command::new("config|cluster-unset", unset)
+    .property(Properties::AUDITED)
     .arity(-3)
     .flags(FLAGS)
     .docs(
@@ -56,6 +59,8 @@ fn unset(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 }
 
 pub(super) const SET_USER: Command = Command::new("acl|cluster-setuser", set_user)
+    .special(Special::AclSetUser)
+    .property(Properties::AUDITED)
     .arity(-3)
     .flags(FLAGS)
     .docs(
@@ -79,6 +84,7 @@ pub(super) fn set_user(
 }
 
 pub(super) const DELETE_USERS: Command = Command::new("acl|cluster-deluser", delete_users)
+    .property(Properties::AUDITED)
     .arity(-3)
     .flags(FLAGS)
     .docs("Removes users on all nodes", "7.2.0", "O(N) for N cluster-wide settings and users")
@@ -100,6 +106,7 @@ pub(super) fn delete_users(
 }
 
 pub(super) const UNSET_USERS: Command = Command::new("acl|cluster-unsetuser", unset_users)
+    .property(Properties::AUDITED)
     .arity(-3)
     .flags(FLAGS)
     .docs(

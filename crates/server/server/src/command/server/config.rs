@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, Special, arg};
 use aryavarth_commands::help;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::context::Mode;
@@ -26,11 +26,9 @@ use crate::rdb_files::{names, schedule, stop_writes, transient};
 use crate::run::ServerContext;
 use crate::server::Server;
 
-pub(crate) const COMMANDS: &[Command] = &[Command::container("config", SUBCOMMANDS).docs(
-    "Reads and changes settings",
-    "2.0.0",
-    "See each subcommand",
-)];
+pub(crate) const COMMANDS: &[Command] = &[Command::container("config", SUBCOMMANDS)
+    .property(Properties::NEEDS_NO_KEY_LOCK)
+    .docs("Reads and changes settings", "2.0.0", "See each subcommand")];
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("config|get", get)
@@ -40,6 +38,9 @@ const SUBCOMMANDS: &[Command] = &[
         .docs("Reads the settings whose names fit patterns", "2.0.0", "O(N) for N patterns")
         .arguments(&[arg::block("parameter", &[arg::string("parameter")]).multiple()]),
     Command::new("config|set", set)
+        .special(Special::ConfigSet)
+        .property(Properties::AUDITED)
+        .property(Properties::WAITS_FOR_NODES)
         .arity(-4)
         .flags("admin noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -54,6 +55,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .multiple()]),
     Command::new("config|rewrite", rewrite)
+        .property(Properties::AUDITED)
         .arity(2)
         .flags("admin noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -70,6 +72,7 @@ const SUBCOMMANDS: &[Command] = &[
     cluster_wide::SET,
     cluster_wide::UNSET,
     Command::new("config|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .special(Special::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of CONFIG", "5.0.0", "O(1)"),

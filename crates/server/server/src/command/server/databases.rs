@@ -1,6 +1,6 @@
 //! `SWAPDB`.
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{RunsOn, Special, arg};
 use aryavarth_commands::database::OUT_OF_RANGE;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
@@ -11,6 +11,8 @@ use crate::databases::swap::swap_databases;
 use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("swapdb", swap)
+    .special(Special::SwapDb)
+    .runs_on(RunsOn::LeaderOfKeys)
     .arity(3)
     .flags("write fast noscript no_multi")
     .docs(

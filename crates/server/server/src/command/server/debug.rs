@@ -5,7 +5,7 @@ mod populate;
 use std::time::Duration;
 
 use aryavarth::Removal;
-use aryavarth_acl::spec::Spec;
+use aryavarth_acl::spec::{Spec, Special};
 use aryavarth_commands::help;
 use aryavarth_keyspace::error::{CommandError, CommandResult, IN_TRANSACTION, clipped};
 use aryavarth_keyspace::handles::context::Mode;
@@ -18,8 +18,11 @@ use crate::run::ServerContext;
 /// Maximum length of the text of `DEBUG LOG` in the log, in bytes.
 const MAX_LOGGED: usize = 1024;
 
-pub(crate) const COMMANDS: &[Command] =
-    &[Command::new("debug", debug).arity(-2).flags("admin noscript loading stale").docs(
+pub(crate) const COMMANDS: &[Command] = &[Command::new("debug", debug)
+    .special(Special::Debug)
+    .arity(-2)
+    .flags("admin noscript loading stale")
+    .docs(
         "Has aids for the tests of clients; DEBUG HELP lists them",
         "1.0.0",
         "See each subcommand",
@@ -71,7 +74,7 @@ fn debug(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 
 /// Whether the request is one of `DEBUG` whose job writes keys.
 pub(crate) fn writes_keys(spec: &Spec, args: Args<'_>) -> bool {
-    spec.name == "debug" && args.is(1, "POPULATE")
+    spec.special == Special::Debug && args.is(1, "POPULATE")
 }
 
 fn refusal(subcommand: &[u8], given: &[u8]) -> CommandError {

@@ -10,7 +10,7 @@
 //!
 //! After `SNAPSHOTENDED`, the client begins again with `COPY`. A dump ends with its connection.
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{RunsOn, arg};
 use aryavarth_connections::session::dump::Next;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_node::NoBackup;
@@ -24,6 +24,7 @@ use crate::rdb_files::Basis;
 use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("dumpdata", dump_data)
+    .runs_on(RunsOn::Leader)
     .arity(-2)
     .reads_all_values()
     .flags("admin noscript no_multi")

@@ -1,6 +1,7 @@
 //! `FLUSHALL` and `FLUSHDB`: remove all keys, or those of a database. Memory is freed quickly here, so
 //! `ASYNC` and `SYNC` are the same.
 
+use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_commands::keywords::is_flush_mode;
 use aryavarth_keyspace::Sender;
@@ -15,6 +16,7 @@ use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("flushdb", flush_database)
+        .special(Special::FlushDb)
         .only_removes()
         .arity(-1)
         .flags("write")
@@ -27,6 +29,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[MODE]),
     Command::new("flushall", flush_all)
+        .special(Special::FlushAll)
         .only_removes()
         .arity(-1)
         .flags("write")
@@ -74,7 +77,7 @@ fn flush(
     if !is_flush_mode(args.from(1)) {
         return Err(CommandError::Syntax);
     }
-    let is_all = args.is(0, "FLUSHALL") || databases.len() > 1;
+    let is_all = cx.spec.special == Special::FlushAll || databases.len() > 1;
     if cx.mode == Mode::Transaction {
         all_keys::remove_in_transaction(&mut cx.data(), &databases)?;
         if is_all {

@@ -14,6 +14,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use aryavarth_acl::spec::{Properties, RunsOn};
 use aryavarth_keyspace::error::CommandResult;
 use aryavarth_node::Clustered;
 use aryavarth_replication::GroupStatus;
@@ -26,6 +27,8 @@ use crate::psync::replica::LinkState;
 use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("role", role)
+    .runs_on(RunsOn::Node)
+    .property(Properties::REPORTS)
     .arity(1)
     .flags("fast noscript loading stale")
     .categories("admin dangerous")

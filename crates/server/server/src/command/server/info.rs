@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::fmt::{Display, Write as _};
 use std::sync::Arc;
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, RunsOn, Special, arg};
 use aryavarth_indexer::Status;
 use aryavarth_keyspace::error::{CommandResult, parse_integer};
 use aryavarth_keyspace::handles::all_keys::{self, Accuracy};
@@ -32,6 +32,9 @@ use crate::version::VERSION;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("info", info)
+        .special(Special::Info)
+        .runs_on(RunsOn::Node)
+        .property(Properties::REPORTS)
         .arity(-1)
         .flags("loading stale")
         .categories("dangerous")

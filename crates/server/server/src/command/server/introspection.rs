@@ -8,9 +8,9 @@
 mod entry;
 mod manual;
 
-use aryavarth_acl::spec::arg;
 use aryavarth_acl::spec::flags::Categories;
 use aryavarth_acl::spec::keys::{KeyPosition, key_positions};
+use aryavarth_acl::spec::{Properties, Special, arg};
 use aryavarth_commands::help;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
@@ -33,12 +33,13 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("command", command)
     )];
 
 const SUBCOMMANDS: &[Command] = &[
-    Command::new("command|count", count).arity(2).flags("loading stale").docs(
-        "Counts the commands that this server knows",
-        "2.8.13",
-        "O(N) for N known commands",
-    ),
+    Command::new("command|count", count)
+        .property(Properties::REPORTS)
+        .arity(2)
+        .flags("loading stale")
+        .docs("Counts the commands that this server knows", "2.8.13", "O(N) for N known commands"),
     Command::new("command|docs", docs)
+        .property(Properties::REPORTS)
         .arity(-2)
         .about_server()
         .flags("loading stale")
@@ -50,6 +51,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("command-name").optional().multiple()]),
     Command::new("command|info", info)
+        .property(Properties::REPORTS)
         .arity(-2)
         .about_server()
         .flags("loading stale")
@@ -60,12 +62,18 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for N described commands",
         )
         .arguments(&[arg::string("command-name").optional().multiple()]),
-    Command::new("command|getkeys", get_keys).arity(-3).about_server().flags("loading stale").docs(
-        "Finds the keys in the request that follows as arguments",
-        "2.8.13",
-        "O(N) for N arguments",
-    ),
+    Command::new("command|getkeys", get_keys)
+        .property(Properties::REPORTS)
+        .arity(-3)
+        .about_server()
+        .flags("loading stale")
+        .docs(
+            "Finds the keys in the request that follows as arguments",
+            "2.8.13",
+            "O(N) for N arguments",
+        ),
     Command::new("command|getkeysandflags", get_keys_and_flags)
+        .property(Properties::REPORTS)
         .arity(-3)
         .about_server()
         .flags("loading stale")
@@ -75,6 +83,7 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for N arguments",
         ),
     Command::new("command|list", list)
+        .property(Properties::REPORTS)
         .arity(-2)
         .flags("loading stale")
         .tips(&["nondeterministic_output_order"])
@@ -90,6 +99,7 @@ const SUBCOMMANDS: &[Command] = &[
         .token("FILTERBY")
         .optional()]),
     Command::new("command|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .special(Special::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of COMMAND", "5.0.0", "O(1)"),

@@ -4,7 +4,7 @@ mod graph;
 
 use std::time::Duration;
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, Special, arg};
 use aryavarth_commands::help;
 use aryavarth_connections::stats::CommandTotals;
 use aryavarth_connections::stats::latency::Series;
@@ -24,6 +24,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::container("latency", SUBCOMMA
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("latency|latest", latest)
+        .property(Properties::REPORTS)
         .arity(2)
         .flags("admin noscript loading stale")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
@@ -33,6 +34,7 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for N events",
         ),
     Command::new("latency|history", history)
+        .property(Properties::REPORTS)
         .arity(3)
         .flags("admin noscript loading stale")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
@@ -43,12 +45,14 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("event")]),
     Command::new("latency|reset", reset)
+        .property(Properties::RUNS_WHILE_SUBSCRIBED)
         .arity(-2)
         .flags("admin noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum"])
         .docs("Forgets the delays of some or all events", "2.8.13", "O(N) for N events")
         .arguments(&[arg::string("event").optional().multiple()]),
     Command::new("latency|doctor", doctor)
+        .property(Properties::REPORTS)
         .arity(2)
         .flags("admin noscript loading stale")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
@@ -64,6 +68,7 @@ const SUBCOMMANDS: &[Command] = &[
         .docs("Draws the delays of an event as text", "2.8.13", "O(N) for N recorded delays")
         .arguments(&[arg::string("event")]),
     Command::new("latency|histogram", histogram)
+        .property(Properties::REPORTS)
         .arity(-2)
         .about_server()
         .flags("admin noscript loading stale")
@@ -75,6 +80,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("command").optional().multiple()]),
     Command::new("latency|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .special(Special::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of LATENCY", "2.8.13", "O(1)"),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, RunsOn, Special, arg};
 use aryavarth_keyspace::Shutdown;
 use aryavarth_keyspace::error::{CommandError, CommandResult, IN_TRANSACTION};
 use aryavarth_keyspace::handles::context::Mode;
@@ -27,6 +27,7 @@ use crate::stop;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("lastsave", last_save)
+        .property(Properties::REPORTS)
         .arity(1)
         .flags("fast loading stale")
         .categories("admin dangerous")
@@ -58,12 +59,16 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(N) for N bytes of data, on another thread",
         ),
     Command::new("time", time)
+        .property(Properties::REPORTS)
         .arity(1)
         .flags("fast loading stale")
         .same_everywhere()
         .tips(&["nondeterministic_output"])
         .docs("Reads the server's clock, as seconds since 1970 and microseconds", "2.6.0", "O(1)"),
     Command::new("shutdown", shutdown)
+        .special(Special::Shutdown)
+        .runs_on(RunsOn::Node)
+        .property(Properties::AUDITED)
         .arity(-1)
         .flags("admin noscript loading stale no_multi allow_busy")
         .docs(

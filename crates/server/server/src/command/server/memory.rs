@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, Special, arg};
 use aryavarth_commands::help;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_keyspace::handles::all_keys::{self, Accuracy};
@@ -36,6 +36,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::integer("count").token("SAMPLES").optional()]),
     Command::new("memory|stats", stats)
+        .property(Properties::REPORTS)
         .arity(2)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .docs(
@@ -44,6 +45,7 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for N connections and databases",
         ),
     Command::new("memory|doctor", doctor)
+        .property(Properties::REPORTS)
         .arity(2)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .docs(
@@ -60,6 +62,7 @@ const SUBCOMMANDS: &[Command] = &[
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .docs("Has no effect, and replies OK", "4.0.0", "O(1)"),
     Command::new("memory|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .special(Special::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of MEMORY", "4.0.0", "O(1)"),

@@ -1,5 +1,6 @@
 //! `MODULE`: the server names the modules whose commands are built in, and cannot load any.
 
+use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_commands::help;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -17,6 +18,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::container("module", SUBCOMMAN
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("module|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .special(Special::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of MODULE", "5.0.0", "O(1)"),

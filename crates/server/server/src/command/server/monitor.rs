@@ -1,5 +1,6 @@
 //! `MONITOR`: shows the commands of all clients of this node.
 
+use aryavarth_acl::spec::Special;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::context::Mode;
 use aryavarth_resp::{Args, Reply};
@@ -8,6 +9,7 @@ use crate::command::Command;
 use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("monitor", monitor)
+    .special(Special::Monitor)
     .arity(1)
     .reads_all_values()
     .flags("admin noscript loading stale")

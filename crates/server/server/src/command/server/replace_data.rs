@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, arg};
 use aryavarth_base::clock;
 use aryavarth_connections::session::staging::Staging;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -21,6 +21,7 @@ use crate::run::ServerContext;
 use crate::server::Server;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("replacedata", replace_data)
+    .property(Properties::SENT_BY_NODES)
     .arity(-2)
     .writes_all_values()
     .flags("admin noscript no_multi")

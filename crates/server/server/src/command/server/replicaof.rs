@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, Special, arg};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::context::Mode;
 use aryavarth_resp::{Args, Reply};
@@ -14,6 +14,8 @@ use crate::server::Server;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("replicaof", replica_of)
+        .special(Special::ReplicaOf)
+        .property(Properties::AUDITED)
         .arity(3)
         .writes_all_values()
         .flags("admin noscript stale no_async_loading loading")
@@ -24,6 +26,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[SOURCE]),
     Command::new("slaveof", replica_of)
+        .special(Special::ReplicaOf)
+        .property(Properties::AUDITED)
         .arity(3)
         .writes_all_values()
         .flags("admin noscript stale no_async_loading loading")

@@ -1,5 +1,6 @@
 //! `DBSIZE`: the number of keys.
 
+use aryavarth_acl::spec::{Properties, Special};
 use aryavarth_keyspace::error::CommandResult;
 use aryavarth_keyspace::handles::all_keys;
 use aryavarth_resp::{Args, Reply};
@@ -8,6 +9,8 @@ use crate::command::Command;
 use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("dbsize", db_size)
+    .special(Special::DbSize)
+    .property(Properties::REPORTS)
     .arity(1)
     .flags("readonly fast")
     .about_all_keys()

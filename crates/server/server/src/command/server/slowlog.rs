@@ -1,6 +1,6 @@
 //! `SLOWLOG`: the commands that took long.
 
-use aryavarth_acl::spec::arg;
+use aryavarth_acl::spec::{Properties, Special, arg};
 use aryavarth_commands::help;
 use aryavarth_connections::stats::latency::SlowCommand;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -18,6 +18,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::container("slowlog", SUBCOMMA
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("slowlog|get", get)
+        .property(Properties::REPORTS)
         .arity(-2)
         .flags("admin loading stale")
         .tips(&["request_policy:all_nodes", "nondeterministic_output"])
@@ -28,16 +29,19 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::integer("count").optional()]),
     Command::new("slowlog|len", len)
+        .property(Properties::REPORTS)
         .arity(2)
         .flags("admin loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"])
         .docs("Counts the recorded slow commands", "2.2.12", "O(1)"),
     Command::new("slowlog|reset", reset)
+        .property(Properties::RUNS_WHILE_SUBSCRIBED)
         .arity(2)
         .flags("admin loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .docs("Forgets the recorded slow commands", "2.2.12", "O(N) for N recorded commands"),
     Command::new("slowlog|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
+        .special(Special::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of SLOWLOG", "6.2.0", "O(1)"),

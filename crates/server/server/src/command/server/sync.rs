@@ -12,6 +12,7 @@
 
 use std::sync::atomic::Ordering;
 
+use aryavarth_acl::spec::{RunsOn, Special};
 use aryavarth_keyspace::error::{CommandError, CommandResult, clipped};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::integer;
@@ -26,10 +27,13 @@ use crate::server::build::random_id;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("replconf", replconf)
+        .runs_on(RunsOn::Leader)
         .arity(-1)
         .flags("admin noscript loading stale allow_busy")
         .docs("Receives the options and acknowledgments of a replica", "3.0.0", "O(1)"),
     Command::new("sync", sync)
+        .special(Special::Sync)
+        .runs_on(RunsOn::Leader)
         .arity(1)
         .reads_all_values()
         .flags("admin noscript no_async_loading no_multi")
@@ -39,6 +43,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(N) for N bytes of data",
         ),
     Command::new("psync", sync)
+        .special(Special::Sync)
+        .runs_on(RunsOn::Leader)
         .arity(-3)
         .reads_all_values()
         .flags("admin noscript no_async_loading no_multi")

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use aryavarth_acl::spec::Special;
 use aryavarth_base::clock;
 use aryavarth_resp::{Args, ErrorKind, Value, cmd};
 use aryavarth_topology::{Database, ShardId, Slot};
@@ -101,19 +102,19 @@ impl<'s> Shards<'s> {
                 units.push(Unit { packed, database, slots: (slot, slot), offset });
             }
         };
-        match (spec.map_or("", |spec| spec.full_name), range) {
-            ("multi" | "exec" | "ping", _) => {}
-            ("select", _) => match number(words.get(1))
+        match (spec.map_or(Special::None, |spec| spec.special), range) {
+            (Special::Multi | Special::Exec | Special::Ping, _) => {}
+            (Special::Select, _) => match number(words.get(1))
                 .and_then(|it| self.server.data.databases().find(it))
             {
                 Some(database) => self.database = self.database.select(database),
                 None => return Err(io::Error::other("it uses a database that this cluster lacks")),
             },
-            ("del" | "unlink", Some((low, high))) if low != high => add_each("DEL", 1),
-            ("mset" | "msetnx", Some((low, high))) if low != high => add_each("SET", 2),
-            (name, Some(slots)) => {
+            (Special::Delete, Some((low, high))) if low != high => add_each("DEL", 1),
+            (Special::SetMany, Some((low, high))) if low != high => add_each("SET", 2),
+            (special, Some(slots)) => {
                 // The units of two databases are applied in any order.
-                let crosses_databases = matches!(name, "move" | "copy");
+                let crosses_databases = matches!(special, Special::Move | Special::Copy);
                 if crosses_databases {
                     self.apply(units)?;
                 }
@@ -122,7 +123,8 @@ impl<'s> Shards<'s> {
                     self.apply(units)?;
                 }
             }
-            (name @ ("flushall" | "flushdb"), None) => {
+            (Special::FlushAll | Special::FlushDb, None) => {
+                let name = spec.map_or("", |spec| spec.full_name);
                 self.apply(units)?;
                 self.leaders.send_to_each(&cmd(name).arg("SHARDS"), database)?;
             }

@@ -7,7 +7,7 @@
 //! `REPLICAOF` waits for the writes of the old source, so it must hold neither a worker nor a queue.
 //! The other commands use no keys, so they need no lock.
 
-use aryavarth_acl::spec::Spec;
+use aryavarth_acl::spec::{Properties, Spec, Special};
 use aryavarth_connections::session::Transaction;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -23,13 +23,13 @@ use crate::run::{Resolver, ServerContext};
 use crate::server::Server;
 
 fn changes_role(spec: &Spec) -> bool {
-    matches!(spec.full_name, "replicaof" | "slaveof")
+    spec.special == Special::ReplicaOf
 }
 
 /// Whether a transaction has `REPLICAOF`, and otherwise only commands that can run beside it.
 pub(super) fn is_role_change(transaction: &Transaction) -> bool {
     let is_companion = |spec: &Spec| {
-        spec.full_name.starts_with("config|") || matches!(spec.full_name, "client|kill" | "ping")
+        spec.has(Properties::NEEDS_NO_KEY_LOCK) && !spec.has(Properties::MANAGES_USERS)
     };
     transaction.commands().any(|(spec, _)| changes_role(spec))
         && transaction.commands().all(|(spec, _)| changes_role(spec) || is_companion(spec))
