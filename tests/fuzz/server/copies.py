@@ -117,7 +117,7 @@ class Copies:
 
         def is_synced():
             for line in self.target.process.log.read_bytes()[log_start:].splitlines():
-                if b"source lost" in line:
+                if b"lost the connection to the replication source" in line:
                     raise Finding("full sync", line.decode(errors="replace"))
             return "master_link_status:up" in self.servers.ask(self.target, "INFO", "replication")
 

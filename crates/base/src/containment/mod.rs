@@ -89,7 +89,7 @@ fn failure(subject: &dyn Display, panic: Option<Box<dyn Any + Send>>, state: Sta
             resume_unwind(panic);
         }
         (_, State::FailedSilently) => {}
-        _ => tracing::error!(work = %subject, "work failed after a panic"),
+        _ => tracing::error!(work = %subject, "task failed because of a panic"),
     }
     Panicked
 }

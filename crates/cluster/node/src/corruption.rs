@@ -75,13 +75,13 @@ impl CorruptionReports {
             Ok(Noted::Now) => {
                 tracing::error!(
                     corruption,
-                    "corruption hides a key or an entry, and cannot be repaired in place: the node serves what is \
-                 intact until it can be replaced"
+                    "corruption hides a key or a log entry, and cannot be repaired in place: the \
+                     node serves its intact data until it can be replaced"
                 );
                 self.repairs.hidden.notify_one();
             }
             Ok(Noted::Before) => {}
-            Err(error) => tracing::error!(corruption, %error, "corruption not repaired"),
+            Err(error) => tracing::error!(corruption, %error, "failed to repair corruption"),
         }
     }
 

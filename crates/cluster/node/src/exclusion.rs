@@ -70,7 +70,7 @@ pub(crate) fn accept(data_dir: &DataDir, cluster: ClusterId, node: NodeId) -> No
         write(data_dir, cluster, ids(&nodes))
     });
     if let Err(error) = noted {
-        tracing::error!(%error, "{FILE} not written: do not start this node again");
+        tracing::error!(%error, "failed to write {FILE}: do not start this node again");
     }
     NodeError::Refused(notice(node))
 }

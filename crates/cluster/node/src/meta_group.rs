@@ -64,7 +64,7 @@ impl MetaGroup {
             match stored_topology(&self.context.store) {
                 Ok(Some(topology)) => self.note_topology(topology),
                 Ok(None) => {}
-                Err(error) => tracing::error!(%error, "the topology cannot be read"),
+                Err(error) => tracing::error!(%error, "failed to read the topology"),
             }
             match group
                 .wait_applied(EntryIndex(applied), self.knowledge.timing().of(MAJORITY_TIMEOUT))
@@ -86,7 +86,7 @@ impl MetaGroup {
             return self.context.host.shutdown(too_old.into());
         }
         if let Err(error) = self.version_file.raise(version) {
-            tracing::warn!(%error, "cluster version not written");
+            tracing::warn!(%error, "failed to write the cluster version");
         }
         self.context.host.adopt(&topology);
         let topology = Arc::new(topology);
@@ -132,8 +132,8 @@ impl MetaGroup {
         }
         // The answer to a heartbeat ends this node.
         tracing::warn!(
-            "node {id} is no member any more. It runs only while a majority is missing, so that \
-             `aryavarth cluster recover` can use its copies"
+            "node {id} is no longer a member. It keeps running only while the cluster has no \
+             quorum, so that `aryavarth cluster recover` can use its replicas"
         );
     }
 
@@ -180,7 +180,7 @@ impl MetaGroup {
                 Change::SetSetting { name, value } if name == REPLACEMENT_SETTING => {
                     let phase =
                         value.as_ref().and_then(|it| it.split(' ').next()).unwrap_or("ended");
-                    tracing::info!(epoch = topology.epoch().0, phase, "replacement of the data");
+                    tracing::info!(epoch = topology.epoch().0, phase, "data replacement changed phase");
                 }
                 // The value has digests of passwords.
                 Change::SetSetting { name, .. } if name == SHARED_SETTING => {
@@ -189,7 +189,7 @@ impl MetaGroup {
                 Change::SetSetting { name, .. }
                     if Quantity::ALL.iter().any(|it| it.setting() == name) =>
                 {
-                    tracing::info!(epoch = topology.epoch().0, name, "weights of shards changed");
+                    tracing::info!(epoch = topology.epoch().0, name, "shard weights changed");
                 }
                 // This line would mention shards, which a replicated server hides from its operator.
                 // The reconciler logs the same step in terms of leaders and followers.

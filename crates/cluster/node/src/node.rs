@@ -176,8 +176,9 @@ impl ClusterNode {
             (Some(identity_file @ IdentityFile { phase: Phase::Member { .. }, .. }), start) => {
                 if matches!(start, Start::Found { .. }) {
                     tracing::warn!(
-                        "--init ignored: the directory belongs to a node. Replace the flag with the setting `join`, \
-                         or this node founds a second cluster if its disk is ever lost"
+                        "--init ignored: the directory already belongs to a node. Replace the flag \
+                         with the setting `join`, or this node will bootstrap a second cluster if \
+                         its disk is ever lost"
                     );
                 }
                 let member = Member::start(self.context.clone(), identity_file, None).await?;
@@ -263,12 +264,14 @@ impl ClusterNode {
         let client = &self.context.options.client;
         match self.has_keys() {
             true => tracing::warn!(
-                "waiting to found a cluster: this node has keys, so it joins none. Once all nodes of \
-                 `join` run, run `aryavarth cluster init --addr {client}`"
+                "waiting to found a cluster: this node contains keys, so it cannot join an \
+                 existing one. Once all nodes listed in `join` are running, run `aryavarth cluster \
+                 init --addr {client}`"
             ),
             false => tracing::info!(
-                "waiting for a cluster: this node joins as soon as a node of `join` has one. For a new \
-                 cluster, start all nodes and run `aryavarth cluster init --addr {client}` once"
+                "waiting for a cluster: this node will join as soon as a node listed in `join` \
+                 belongs to one. For a new cluster, start all nodes and run `aryavarth cluster \
+                 init --addr {client}` once"
             ),
         }
         nodes.iter().for_each(|node| _ = self.contacts.add(node.clone()));

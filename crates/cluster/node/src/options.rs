@@ -131,8 +131,9 @@ impl ClusterOptions {
                 let after = secret.fingerprints();
                 if after.first() == before.first() && after.len() > before.len() {
                     tracing::warn!(
-                        "a cluster secret was added behind the current one. If it is the new secret of a \
-                         rotation, put it first, because the status advises to keep only the first one"
+                        "a cluster secret was added after the current one. If you are rotating to \
+                         this secret, put it first, because the cluster status will advise keeping \
+                         only the first one"
                     );
                 }
                 self.secret.replace(&secret);

@@ -311,7 +311,7 @@ impl SharedClock {
             return Compared::Steady;
         };
         if correction.unsigned_abs() > CLOCK_TOLERANCE {
-            tracing::error!(correction_ms = correction, "clock set to that of the other nodes");
+            tracing::error!(correction_ms = correction, "clock adjusted to match the other nodes");
             self.clock().unset();
             self.correct(correction);
             return Compared::Reset;
@@ -355,7 +355,7 @@ impl SharedClock {
                 "clock wrong: {}; this node does not lead until the clock is right",
                 Offset(error)
             ),
-            (true, false) => tracing::info!("clock right again"),
+            (true, false) => tracing::info!("clock agrees with the other nodes again"),
             _ => {}
         }
     }

@@ -483,7 +483,7 @@ pub(crate) fn serve(
     let serving = router.serve_with_incoming_shutdown(incoming, stopped);
     tokio::spawn(async move {
         if let Err(error) = serving.await {
-            tracing::error!("listener for peers failed: {error}");
+            tracing::error!("peer listener failed: {error}");
         }
     })
 }

@@ -333,7 +333,7 @@ impl Committer {
             self.queue.has_failed.store(true, Ordering::Release);
         }
         outcome
-            .inspect_err(|error| tracing::error!(%error, "sync failed: no more writes are taken"))
+            .inspect_err(|error| tracing::error!(%error, "sync failed: further writes will be rejected"))
     }
 
     fn commit(&self, taken: VecDeque<Entry>) {

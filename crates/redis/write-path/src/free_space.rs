@@ -47,11 +47,12 @@ impl VolumeWatch {
             }
             Fullness::Nearly | Fullness::Tight => tracing::warn!(
                 %directory, free, reserved,
-                "disk nearly full: remove keys, or free space on it; once it is full, only reads and deletes go on"
+                "disk nearly full: remove keys or free up space; once it is full, only reads and \
+                 deletes are accepted"
             ),
             Fullness::Full | Fullness::Exhausted | Fullness::Backlogged => tracing::warn!(
                 %directory, free, reserved,
-                "disk full: only reads and deletes go on; remove keys, or free space on it"
+                "disk full: only reads and deletes are accepted; remove keys or free up space"
             ),
         }
     }

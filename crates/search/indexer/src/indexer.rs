@@ -73,7 +73,7 @@ impl Indexer {
                 index.segments()
             };
             if let Err(why) = self.checkpoints.lock().read(resume, &self.changes) {
-                tracing::warn!(%why, "saved search indexes not used; rebuilding them");
+                tracing::warn!(%why, "cannot use the saved search indexes; rebuilding them");
                 all.values().for_each(|index| index.rebuild());
             }
             all.values().for_each(|index| index.load_pending());
@@ -97,7 +97,7 @@ impl Indexer {
         let mut checkpoints = self.checkpoints.lock();
         let version = self.storage.version();
         if checkpoints.has_clock_gone_back() {
-            tracing::warn!("clock behind the saved search indexes; rebuilding them");
+            tracing::warn!("the saved search indexes are newer than the system clock; rebuilding them");
             self.rebuild_all();
         }
         let mut outcome = Ok(());

@@ -36,7 +36,7 @@ pub fn keep_merging(data: &Data, indexer: &Indexer) {
                 Err(IndexerError::Files(error @ PostingsError::NotWritten { .. })) => {
                     paused_until = clock::monotonic() + ERROR_DELAY;
                     if !std::mem::replace(&mut is_failing, true) {
-                        tracing::warn!(index = %index.name.escape_ascii(), %error, "search index not merged");
+                        tracing::warn!(index = %index.name.escape_ascii(), %error, "failed to merge a search index");
                     }
                 }
                 Ok(false) | Err(_) => {}

@@ -162,7 +162,7 @@ impl Upkeep {
         if let (false, Err(error)) =
             (std::mem::replace(&mut self.is_failing, outcome.is_err()), outcome)
         {
-            tracing::warn!(%error, "search indexes not saved: a restart takes longer");
+            tracing::warn!(%error, "failed to save the search indexes: the next startup will take longer");
         }
     }
 
@@ -190,7 +190,7 @@ impl Notes {
         let Some((outcome, changes)) = saved.flatten() else { return };
         self.saved_changes = changes;
         if let Err(error) = outcome {
-            tracing::warn!(index = %live.name.escape_ascii(), %error, "graph not saved: a restart builds it again");
+            tracing::warn!(index = %live.name.escape_ascii(), %error, "failed to save a vector graph: it will be rebuilt at the next startup");
         }
     }
 }

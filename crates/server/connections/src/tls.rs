@@ -98,7 +98,7 @@ impl Tls {
     pub fn renew_peers(&self, config: &Config, loaded: Certificates) -> Result<(), TlsProblem> {
         if let Some(peers) = &self.peers {
             peers.renew(loaded).map_err(|error| peer_problem(config, error))?;
-            tracing::info!("certificates between nodes reloaded");
+            tracing::info!("peer certificates reloaded");
         }
         self.expiries.note_peers(config);
         Ok(())

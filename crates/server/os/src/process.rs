@@ -34,7 +34,7 @@ pub fn fit_clients(config: &mut Config) {
         tracing::warn!(
             wanted = sentinel,
             room = config.sentinel_maxclients,
-            "sentinel-maxclients is lowered: the system allows no more open files"
+            "sentinel-maxclients is lowered to fit the open file limit"
         );
     }
     room = room.saturating_sub(u64::from(config.sentinel_connections())).max(1);
@@ -42,7 +42,7 @@ pub fn fit_clients(config: &mut Config) {
         tracing::warn!(
             wanted = config.maxclients,
             room,
-            "maxclients is lowered: the system allows no more open files (ulimit -n, LimitNOFILE)"
+            "maxclients is lowered to fit the open file limit (ulimit -n, LimitNOFILE)"
         );
         config.maxclients = u32::try_from(room).unwrap_or(u32::MAX);
     }

@@ -272,11 +272,11 @@ fn watch_signals() -> io::Result<Arc<Started>> {
         asked.take_if(|(_, before)| aborted.is_some_and(|aborted| aborted != *before));
         match server {
             None if ends => {
-                tracing::info!("stopped by a signal during the start");
+                tracing::info!("stopped by a signal during startup");
                 exit_now(Exit::Done);
             }
             Some(_) if ends && asked.is_some_and(|(at, _)| at.elapsed() >= SAME_SIGNAL) => {
-                tracing::warn!("stopped at once by a second signal");
+                tracing::warn!("stopped immediately by a second signal");
                 exit_now(Exit::OutcomeUnknown);
             }
             None => known.reload_later(),

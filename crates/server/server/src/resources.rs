@@ -113,7 +113,7 @@ impl Watch {
             tracing::warn!(
                 entries = stats.keys,
                 limit,
-                "index fills the memory: {effect}; give the server more memory"
+                "the index has reached its memory limit: {effect}; give the server more memory"
             );
             return true;
         }
@@ -123,10 +123,11 @@ impl Watch {
         if self.room.is_in_memory() {
             tracing::warn!(
                 limit,
-                "files of the store fill the memory: {effect}; give the server more memory, or a disk with free space"
+                "the store's files have filled the available memory: {effect}; give the server \
+                 more memory, or a disk with free space"
             );
         } else {
-            tracing::warn!(limit, "cache fills the volume: keys are evicted; enlarge the volume");
+            tracing::warn!(limit, "the cache has filled the volume, so keys are being evicted; enlarge the volume");
         }
         true
     }

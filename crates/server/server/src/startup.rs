@@ -132,7 +132,7 @@ impl Running {
         if !self.server.transience.is_active()
             && let Err(error) = self.server.data.checkpoint()
         {
-            tracing::warn!(%error, "checkpoint failed: the next start will take longer");
+            tracing::warn!(%error, "checkpoint failed: the next startup will take longer");
         }
         // After the checkpoint: a service manager may not wait for the end of a long save.
         let saved = match self.server.shutdown_reason() {
@@ -149,7 +149,7 @@ impl Running {
         let load = self.load.map(|load| load.join().expect("the load does not panic"));
         if let Some(Err((error, found))) = load {
             if let Some(Err(error)) = found.map(|found| found.mark.abandon()) {
-                tracing::warn!(%error, "the incomplete store was not removed: the next start removes it");
+                tracing::warn!(%error, "failed to remove the incomplete store: it will be removed at the next startup");
             }
             return Err(old_data(error));
         }
@@ -287,7 +287,7 @@ fn start_single(
             loaded => loaded.inspect_err(|_| server.shutdown())?,
         }
         if let Err(error) = replica::resume(&server) {
-            tracing::error!(%error, "cannot follow the primary");
+            tracing::error!(%error, "failed to start replicating from the primary");
             server.shutdown();
         }
         Ok(())
@@ -500,8 +500,8 @@ fn log_start(server: &Server, admin: Option<&Admin>) {
     }
     if server.is_protected() && !is_local {
         tracing::warn!(
-            "clients on other machines are refused, as the default user needs no password: set `requirepass`, or \
-             `protected-mode = false` if the network is yours alone"
+            "clients on other machines are refused, because the default user has no password: set \
+             `requirepass`, or `protected-mode = false` on a trusted network"
         );
     }
 }
@@ -516,7 +516,7 @@ fn log_options(options: &RedisOptions) {
         let options = unused.join(" ");
         tracing::info!(
             options,
-            "options of Redis without effect: docs/configuration.md has the reasons"
+            "some Redis options have no effect: see docs/configuration.md"
         );
     }
 }

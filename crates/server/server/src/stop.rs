@@ -53,7 +53,7 @@ pub(crate) fn after_signal(server: &Arc<Server>, flags: ShutdownFlags) {
     let own = Arc::clone(server);
     let started = std::thread::Builder::new().name("aryavarth-stop".to_owned()).spawn(move || {
         if let Err(error) = run(&own, &flags) {
-            tracing::warn!(%error, "signal to stop not obeyed");
+            tracing::warn!(%error, "received a signal to stop, but cannot shut down");
         }
     });
     if started.is_err() {

@@ -181,7 +181,7 @@ impl Worker {
         while !(self.connections.stopping.is_some() && self.connections.slab.is_empty()) {
             let timeout = self.timeout();
             if let Err(error) = self.poll_once(&mut events, timeout) {
-                tracing::error!(%error, "cannot wait for events");
+                tracing::error!(%error, "failed to poll for events");
                 break;
             }
         }
@@ -434,7 +434,7 @@ impl Worker {
         }
         let is_limited = !connection.session.sender().is_trusted();
         if is_limited && connection.input.len() + connection.session.memory() > limit {
-            tracing::warn!(client = connection.client().id().0, "closed: query buffer limit");
+            tracing::warn!(client = connection.client().id().0, "connection closed: query buffer limit exceeded");
             server.clients.note(ConnectionEvent::OverQueryLimit);
             connection.session.close();
             connection.end("query buffer limit");

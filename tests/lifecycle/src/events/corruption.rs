@@ -38,7 +38,7 @@ pub fn flip_bits(world: &mut World<'_>, lines: &[String]) -> Result {
     }
     world.write(&after)?;
     let is_alarmed =
-        |log: String| log.contains("other records of") || log.contains("differ without");
+        |log: String| log.contains("differs from the majority") || log.contains("differ without");
     if world.site.nodes.iter().map(Server::log).any(is_alarmed) {
         return fault("a comparison has found replicas that differ");
     }

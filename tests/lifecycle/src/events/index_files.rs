@@ -108,7 +108,7 @@ pub fn outlast_log(world: &mut World<'_>, lines: &[String]) -> Result {
     [SEGMENTS, CHECKPOINT].iter().try_for_each(|name| copy(&files.join(name), &dir.join(name)))?;
     world.site.start()?;
     eventually("the refusal of the files", || {
-        Ok(world.site.nodes[0].log().contains("indexes not used"))
+        Ok(world.site.nodes[0].log().contains("cannot use the saved search indexes"))
     })
 }
 

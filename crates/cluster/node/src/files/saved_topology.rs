@@ -13,14 +13,14 @@ const FILE: &str = "cluster.topology";
 pub(crate) fn read(data_dir: &DataDir) -> Option<Topology> {
     let bytes = data_dir.read(FILE).ok()??;
     Topology::decode(&bytes)
-        .inspect_err(|error| tracing::warn!(%error, "{FILE} invalid; ignored"))
+        .inspect_err(|error| tracing::warn!(%error, "ignoring {FILE} because it is invalid"))
         .ok()
 }
 
 /// Writes the topology. A failed write is repeated with the next topology.
 pub(crate) fn write(data_dir: &DataDir, topology: &Topology) {
     if let Err(error) = try_write(data_dir, topology) {
-        tracing::warn!(%error, "{FILE} cannot be written");
+        tracing::warn!(%error, "failed to write {FILE}");
     }
 }
 

@@ -165,7 +165,8 @@ impl LocalHealth {
             tracing::warn!(
                 directory = %store.directory().display(),
                 free = store.space().map_or(0, |space| space.free),
-                "disk full: replicas on this node have stopped. They continue once there is space"
+                "disk full: replicas on this node have stopped, and will resume when space is \
+                 available"
             );
         }
         false

@@ -104,7 +104,7 @@ impl PacketLossWatcher {
                 (false, true) => tracing::error!(
                     "large packets to other nodes are lost: check the MTU; this node does not lead until they arrive"
                 ),
-                (true, false) => tracing::info!("large packets arrive again"),
+                (true, false) => tracing::info!("large packets are reaching other nodes again"),
                 _ => {}
             }
         }

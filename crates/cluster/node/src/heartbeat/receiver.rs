@@ -234,7 +234,7 @@ pub(crate) fn apply_news(service: &HeartbeatService, from: NodeId, mut news: New
     if let Some(topology) = news.topology {
         match Topology::decode(&topology) {
             Ok(topology) => service.meta.note_topology(topology),
-            Err(error) => tracing::warn!(%error, "topology of another node invalid"),
+            Err(error) => tracing::warn!(%error, "received an invalid topology from another node"),
         }
     }
     service.rollback.compare_log(news.synced_before);

@@ -80,8 +80,9 @@ impl StalledCopies {
                 let timeout = timeout.max(timing.of(MAJORITY_TIMEOUT));
                 if now.duration_since(since) >= timeout && !self.is_excluded(node, now) {
                     tracing::warn!(
-                        "node {node} made no progress with a new copy of {} for {timeout:?}: \
-                         the move ends, and the node gets no copies for {PENALTY:?}",
+                        "node {node} made no progress with a new copy of {} for {timeout:?}: the \
+                         move is cancelled, and the node will not be assigned new replicas for \
+                         {PENALTY:?}",
                         group_name(shard)
                     );
                     self.found.insert(node, (shard, now));

@@ -83,7 +83,7 @@ impl Member {
             member.write_first(topology).await?;
         }
         let shards = Mode::of_process().choose(Some(tracing::field::debug(shards)), None);
-        tracing::info!(%cluster, shards, "cluster founded");
+        tracing::info!(%cluster, shards, "cluster bootstrapped");
         Ok((member_file, member))
     }
 

@@ -146,7 +146,7 @@ impl Member {
         let stored = match stored_topology(&context.store) {
             // Other nodes send the topology, and replace a corrupt replica.
             Err(error) if error.is_lost_topology() => {
-                tracing::error!(%error, "the topology cannot be read");
+                tracing::error!(%error, "failed to read the topology");
                 None
             }
             stored => stored?,

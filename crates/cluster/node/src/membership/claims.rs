@@ -124,7 +124,7 @@ pub(crate) async fn await_acceptance(
             && !is_marked()?
             && let Err(error) = data_dir.replace(UNCONFIRMED_MARK, MARK_TEXT.as_bytes())
         {
-            tracing::warn!(%error, "{UNCONFIRMED_MARK} cannot be written");
+            tracing::warn!(%error, "failed to write {UNCONFIRMED_MARK}");
         }
         let reason = match verdict {
             Some(Verdict::Accepted(_)) => return data_dir.remove(UNCONFIRMED_MARK),
@@ -144,15 +144,15 @@ pub(crate) async fn await_acceptance(
             ),
             None => {
                 tracing::warn!(
-                    "node {node} starts at the new address {}. No member answers, so the whole cluster is assumed \
-                     to have moved",
+                    "node {node} is starting at the new address {}. No member is responding, so \
+                     the whole cluster is assumed to have moved",
                     options.peer
                 );
                 return Ok(());
             }
         };
         if logged.insert(reason.clone()) {
-            tracing::warn!("node {node} waits at {}: {reason}", options.peer);
+            tracing::warn!("node {node} is waiting at {}: {reason}", options.peer);
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }

@@ -99,7 +99,7 @@ pub(crate) async fn listen(
     let started =
         ProbeListener::start(options.peer, security, options.timing, incarnation, Box::new(answer))
             .await;
-    started.inspect_err(|error| tracing::warn!(%error, "peer address not usable")).ok()
+    started.inspect_err(|error| tracing::warn!(%error, "cannot use the peer address")).ok()
 }
 
 /// Listens for a process that has no cluster and no address to ask. If it is a former node that has
@@ -227,7 +227,7 @@ pub(crate) async fn once_there_is_room<T>(
         match attempt() {
             Err(NodeError::Store(error @ aryavarth::Error::DiskFull { .. })) => {
                 if !std::mem::replace(&mut is_reported, true) {
-                    tracing::warn!(%error, "disk full: the node joins once there is space");
+                    tracing::warn!(%error, "disk full: the node will join when space is available");
                 }
                 tokio::time::sleep(RETRY_DELAY).await;
             }

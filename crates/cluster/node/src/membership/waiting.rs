@@ -96,7 +96,7 @@ impl<'n> Waiter<'n> {
                     break Ok(EndOfWait::MayFound(request));
                 };
                 self.state.lock().is_founding = false;
-                tracing::warn!(%refusal, "no cluster founded");
+                tracing::warn!(%refusal, "cluster bootstrap rejected");
                 // The operator may be gone.
                 let _ = request.outcome.send(Err(refusal));
             }

@@ -177,7 +177,7 @@ impl Comparer {
         let update = |old| if old == Some(known) { state } else { old };
         if differences::change(service, shard, update).await && state.is_none() {
             tracing::warn!(
-                "node {node} has the same records of {} as the other replicas again",
+                "the replica of {} on node {node} matches the other replicas again",
                 group_name(shard)
             );
         }
@@ -204,7 +204,7 @@ async fn compare(
     spawn(survey.end());
     if let Ok(Outcome { disputed: Some(key), .. }) = &outcome {
         tracing::error!(
-            "replicas of {} differ without a majority, and stay as they are: key {key}",
+            "replicas of {} differ without a majority, so they are left unchanged: key {key}",
             group_name(ShardId(shard))
         );
     }

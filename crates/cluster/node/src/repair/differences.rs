@@ -73,7 +73,7 @@ impl Differences {
     fn save(&self) {
         let _saving = self.saving.lock();
         if let Err(error) = save(&self.context.options.data_dir, self.node, &self.all()) {
-            tracing::warn!(%error, "{FILE} cannot be written");
+            tracing::warn!(%error, "failed to write {FILE}");
         }
     }
 }
@@ -128,7 +128,7 @@ pub(super) async fn note_outvoted(service: &Arc<RepairService>, shard: ShardId) 
     {
         let node = service.knowledge.id();
         tracing::error!(
-            "node {node} serves {} no more until all its records are compared",
+            "node {node} stops serving {} until all its records have been compared",
             group_name(shard)
         );
     }

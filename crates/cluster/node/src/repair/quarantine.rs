@@ -78,7 +78,7 @@ impl Quarantiner {
                 Ok(Quarantined::Yes) => {
                     tracing::warn!(
                         place = corruption.place(),
-                        "corrupt place quarantined: the next start does not read it"
+                        "corrupt region quarantined: the next startup will skip it"
                     );
                     continue;
                 }
@@ -95,7 +95,7 @@ impl Quarantiner {
                     continue;
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "corrupt place not quarantined yet; retrying");
+                    tracing::warn!(%error, "failed to quarantine a corrupt region; retrying");
                 }
             }
             self.repairs.to_quarantine.lock().push(corruption);

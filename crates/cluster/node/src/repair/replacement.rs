@@ -73,7 +73,7 @@ pub async fn open_or_replace(
             if (corruption.is_corruption() || corruption.is_unreadable()) && replaces =>
         {
             if let Err(error) = replace(options, &store, start, &corruption.place()).await {
-                tracing::error!(%error, "corrupt store not replaced");
+                tracing::error!(%error, "failed to replace the corrupt store");
                 return Err(corruption.into());
             }
             Ok(KvStore::open_with(data_dir.directory(), store)?)
@@ -86,7 +86,7 @@ pub async fn open_or_replace(
                     if let Err(error) =
                         replace(options, &store, start, &rolled_back.to_string()).await
                     {
-                        tracing::error!(%error, "node with a rolled-back disk not replaced");
+                        tracing::error!(%error, "failed to replace this node after its disk was rolled back");
                         return Err(rolled_back);
                     }
                     Ok(KvStore::open_with(data_dir.directory(), store)?)

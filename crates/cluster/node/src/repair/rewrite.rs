@@ -154,7 +154,7 @@ pub(super) async fn lead(
     let ((mut outcome, records), unwritten) = counted.await?;
     for node in outcome.outvoted.iter().copied().map(NodeId) {
         tracing::error!(
-            "node {node} has other records of {} than the majority; repairing them",
+            "the replica of {} on node {node} differs from the majority; repairing it",
             group_name(shard)
         );
         service.corruption.counts().outvoted.fetch_add(1, Ordering::Relaxed);

@@ -326,7 +326,7 @@ impl RollbackDetector {
                 match blocking("write a file", save).await {
                     Ok(Ok(())) => {}
                     Ok(Err(error)) | Err(error) => {
-                        tracing::warn!(%error, "{FILE} cannot be written");
+                        tracing::warn!(%error, "failed to write {FILE}");
                     }
                 }
             }

@@ -123,7 +123,7 @@ impl Scrubber {
         self.repairs.counts.scrubbed.fetch_add(before - scrub.left(), Ordering::Relaxed);
         found.into_iter().for_each(|place| self.take_note(place));
         if let Err(error) = walked {
-            tracing::error!(%error, "part of the log unreadable");
+            tracing::error!(%error, "part of the log is unreadable");
             // It is unknown which keys were there.
             if error.is_unreadable() {
                 self.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
@@ -148,7 +148,7 @@ impl Scrubber {
                     self.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
                     tracing::error!(
                         error = place.error.place(),
-                        "corrupt place found that holds no live record"
+                        "found a corrupt region that holds no live record"
                     );
                 }
             }

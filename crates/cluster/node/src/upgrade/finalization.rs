@@ -57,7 +57,7 @@ impl Finalizer {
                 && self.meta.is_led_here()
                 && let Err(error) = self.finalize().await
             {
-                tracing::warn!(%error, "upgrade not finalized; retrying");
+                tracing::warn!(%error, "failed to finalize the upgrade; retrying");
                 lifetime.rest(RETRY_DELAY).await;
             }
             lifetime.rest(INTERVAL).await;

@@ -109,7 +109,7 @@ fn open<U: Message + Default>(mut bytes: Bytes) -> Result<U, Status> {
     let length = bytes.len().checked_sub(CHECKSUM).ok_or_else(corrupt)?;
     let mut checksum = bytes.split_off(length);
     if crc32c::crc32c(&bytes) != checksum.get_u32_le() {
-        tracing::warn!("corrupt message from a peer: the connection is closed");
+        tracing::warn!("corrupt message from a peer: closing the connection");
         return Err(corrupt());
     }
     U::decode(bytes).map_err(|error| Status::internal(error.to_string()))

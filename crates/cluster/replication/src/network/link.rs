@@ -185,7 +185,7 @@ async fn serve(
         }
         match &failure {
             Failure::Refused(refusal) if !failed.as_ref().is_some_and(is_reported) => {
-                tracing::warn!("node {peer} refuses this node: {refusal}");
+                tracing::warn!("node {peer} rejected this node: {refusal}");
             }
             // The failure detector logs that a node is unreachable, once.
             _ => tracing::debug!("connection to node {peer} failed: {failure}"),

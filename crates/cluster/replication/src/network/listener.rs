@@ -141,7 +141,7 @@ impl Listener {
         match request {
             Ok(request) => replica.receive(request, respond),
             Err(error) => {
-                tracing::warn!("malformed request from a peer refused: {error}");
+                tracing::warn!("rejected a malformed request from a peer: {error}");
                 respond(self.refusal());
             }
         }

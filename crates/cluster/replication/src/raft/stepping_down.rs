@@ -131,7 +131,7 @@ pub(crate) async fn purge_corrupt_entries(group: Group) {
             group_name(shard)
         ),
         Err(error) => {
-            tracing::error!("{}: corrupt log entries not purged: {error}", group_name(shard))
+            tracing::error!("{}: failed to purge corrupt log entries: {error}", group_name(shard))
         }
     }
 }

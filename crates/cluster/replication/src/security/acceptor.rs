@@ -98,7 +98,7 @@ impl Incoming {
                 Poll::Pending => return,
                 Poll::Ready(Ok((tcp, peer))) => self.begin(tcp, peer.ip()),
                 Poll::Ready(Err(error)) => {
-                    tracing::warn!("peer connection not accepted: {error}");
+                    tracing::warn!("failed to accept a peer connection: {error}");
                     self.retry = Some(Box::pin(tokio::time::sleep(ACCEPT_RETRY_DELAY)));
                 }
             }
@@ -215,7 +215,7 @@ impl Refusals {
             return;
         }
         if logged.lines.len() > MAX_REFUSALS {
-            return tracing::warn!("more peer connections refused; not logged for a minute");
+            return tracing::warn!("more peer connections refused; suppressing these messages for a minute");
         }
         tracing::warn!("peer connection from {peer} refused: {why}");
     }

@@ -67,7 +67,7 @@ impl Inlet {
         runtime::spawn(async move {
             if let Err(status) = incoming.run(replica, &mut queued).await {
                 tracing::warn!(
-                    "{}: snapshot not installed: {}",
+                    "{}: failed to install a snapshot: {}",
                     group_name(shard),
                     status.message()
                 );

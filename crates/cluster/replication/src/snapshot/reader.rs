@@ -79,5 +79,5 @@ pub(super) fn start(
 }
 
 pub(super) fn log_unreadable(shard: ShardId, error: &aryavarth::Error) {
-    tracing::error!("{}: snapshot not sent, records cannot be read: {error}", group_name(shard));
+    tracing::error!("{}: failed to read the records for a snapshot: {error}", group_name(shard));
 }

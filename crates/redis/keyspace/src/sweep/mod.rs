@@ -273,7 +273,7 @@ impl Sweep {
 
     fn end(self) {
         if let Some(error) = self.failure {
-            tracing::warn!(%error, "elements of deleted collections were not removed; retrying");
+            tracing::warn!(%error, "failed to remove the elements of deleted collections; retrying");
         }
     }
 }

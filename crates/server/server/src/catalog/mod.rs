@@ -69,7 +69,7 @@ impl Catalog {
                 continue;
             };
             let name = entry.name().escape_ascii();
-            tracing::error!(%error, %name, "a library or an index cannot be loaded");
+            tracing::error!(%error, %name, "failed to load a function library or search index");
             if let Entry::Library(code) = &entry {
                 catalog.libraries.keep_unloaded(code);
             }

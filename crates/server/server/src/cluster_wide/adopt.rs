@@ -101,7 +101,7 @@ fn adopt_users(acl: &AclStore, config: &LiveConfig, old: &Shared, new: &Shared) 
             Err(_) => {
                 tracing::error!(
                     user = name,
-                    "rules of a cluster-wide user unknown: user locked out"
+                    "cannot parse the rules of a cluster-wide user: the user is locked out"
                 );
                 Update::Deleted
             }

@@ -41,7 +41,7 @@ pub(crate) fn assign(server: &Server, author: &Author, values: &Assignments) -> 
         let old: Vec<_> =
             values.local.iter().map(|(name, _)| (*name, before.shown(name))).collect();
         if let Err(error) = set_local(server, &old) {
-            tracing::warn!(%error, "settings of a failed CONFIG SET stay changed on this node");
+            tracing::warn!(%error, "failed to roll back the settings of a failed CONFIG SET on this node");
         }
         return Err(error);
     }

@@ -129,7 +129,7 @@ impl Turn<'_> {
             let client = session.client().id().0;
             tracing::warn!(
                 client,
-                "connection closed: it sends HTTP, possibly an attack by a web page"
+                "connection closed: received an HTTP request, possibly an attack by a web page"
             );
             session.close();
             return Flow::Next;

@@ -213,7 +213,7 @@ fn spawn(input: &str) -> io::Result<Child> {
 #[expect(clippy::disallowed_methods, reason = "the file is no part of the store")]
 fn write_pid(path: &Path) {
     if let Err(error) = std::fs::write(path, format!("{}\n", std::process::id())) {
-        tracing::warn!(file = %path.display(), %error, "the file with the process id was not written");
+        tracing::warn!(file = %path.display(), %error, "failed to write the PID file");
     }
 }
 

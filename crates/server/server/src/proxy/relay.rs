@@ -45,7 +45,7 @@ impl Relay {
             let has_room = queue.waiting.len() + request.len() <= MAX_WAITING;
             if !has_room && !queue.waiting.is_empty() {
                 if !std::mem::replace(&mut queue.has_lost, true) {
-                    tracing::warn!(%node, "messages lost: the node does not take them in time");
+                    tracing::warn!(%node, "messages lost: the receiving node is not keeping up");
                 }
                 continue;
             }

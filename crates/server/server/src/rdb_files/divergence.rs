@@ -75,7 +75,7 @@ pub(crate) fn resolve(config: &Config, sources: &Sources) -> io::Result<()> {
     }
     let _lock = lock()?;
     if fate == Fate::Discarded {
-        tracing::info!("the files of Redis were replaced or removed: the earlier store is removed");
+        tracing::info!("the Redis files were replaced or removed: deleting the earlier store");
         return earlier_store::discard(directory);
     }
     earlier_store::move_aside(directory)?;
@@ -115,7 +115,7 @@ fn judge(config: &Config, sources: &Sources, role: Role, folder: &Path) -> io::R
     let advice = || further_advice(config, is_seed);
     match decide(files, role, inspection.store()?) {
         Verdict::Continue => {
-            tracing::info!(files = names, "files of Redis changed: continuing with the store");
+            tracing::info!(files = names, "the Redis files have changed: continuing with the existing store");
             Ok(Fate::Served)
         }
         // The folder of a converted KVS1 store may also have the logs of other programs.
@@ -392,7 +392,7 @@ pub(super) fn note_files(config: &Config, sources: &Sources, loaded: &[PathBuf])
         for file in &files {
             if !is_chosen(file) && known.relation(file).is_none() {
                 let file = file.display();
-                tracing::warn!(%file, "file not loaded: `appendonly` chooses the other kind");
+                tracing::warn!(%file, "file not loaded: `appendonly` selects the other persistence format");
             }
             let is_open = Choice::of(config, sources) == Choice::Open;
             let is_superseded = is_chosen(file) || is_open;
@@ -407,7 +407,7 @@ pub(super) fn note_files(config: &Config, sources: &Sources, loaded: &[PathBuf])
     if let Err(error) =
         noted.and_then(|()| if seen.exists() { fs::remove_file(seen) } else { Ok(()) })
     {
-        tracing::warn!(%error, "files of Redis not noted: the next start may ask to move them away");
+        tracing::warn!(%error, "failed to update the list of known Redis files: the next startup may ask you to move them away");
     }
     if is_earlier_state && is_chosen(&dump) && config.cluster == Switch::No {
         tracing::info!(

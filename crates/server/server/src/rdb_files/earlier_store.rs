@@ -122,8 +122,9 @@ pub(super) fn retire(directory: &Path) -> io::Result<()> {
     rename(directory, DURING_LOAD, &kept)?;
     tracing::warn!(
         kept,
-        "the files of Redis were replaced or removed: the earlier store is kept; remove it when you \
-         no longer need it, as a start refuses to keep more than {MAX_KEPT}"
+        "the Redis files were replaced or removed: the earlier store is kept; remove it when you \
+         no longer need it, because the server refuses to start if it would have to keep more than \
+         {MAX_KEPT}"
     );
     Ok(())
 }

@@ -143,7 +143,7 @@ pub(crate) fn find(
     let failed = |path: &Path, source| LoadError::Io { path: path.to_owned(), source };
     let mark = Mark::left_at(&mark_path)?;
     if mark.is_some() {
-        tracing::warn!("an earlier load of Redis' data was interrupted: it begins again");
+        tracing::warn!("an earlier load of Redis data was interrupted: starting over");
         remove_store(directory)?;
     } else if !matches!(KvStore::folder(&OsDisk::new(), directory), Ok(None)) {
         // If the directory cannot be read, opening the store says why.

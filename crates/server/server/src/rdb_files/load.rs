@@ -113,7 +113,7 @@ pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError>
     // Before clients can write: otherwise the next start would remove their writes.
     found.mark.clear().map_err(|source| wrong(found.mark.path(), source))?;
     if let Err(error) = super::earlier_store::retire(&config.dir) {
-        tracing::warn!(%error, "earlier store not renamed: the next start tries again");
+        tracing::warn!(%error, "failed to rename the earlier store: the next startup will retry");
     }
     own_files::take_over(&config, server.config.sources());
     space::warn_if_short(&config, &server.data.store_stats());
@@ -169,7 +169,7 @@ pub(super) fn read_files(server: &Arc<Server>, files: &[PathBuf]) -> Result<u64,
         may_be_truncated: false,
     };
     for (number, path) in files.iter().enumerate() {
-        tracing::info!(file = %path.display(), "loading the data of Redis");
+        tracing::info!(file = %path.display(), "loading Redis data");
         path.clone_into(&mut loader.path);
         let config = server.config.current();
         loader.must_be_rdb = path.ends_with(config.dbfilename.as_str());
@@ -184,7 +184,7 @@ pub(super) fn read_files(server: &Arc<Server>, files: &[PathBuf]) -> Result<u64,
         keys = server.data.databases().key_count(),
         skipped,
         seconds,
-        "data of Redis loaded"
+        "Redis data loaded"
     );
     Ok(skipped)
 }
@@ -378,7 +378,7 @@ impl Loader<'_> {
         if now >= self.reported + REPORT_INTERVAL {
             self.reported = now;
             let percent = (loading.part() * 100.0) as u64;
-            tracing::info!(percent, file = %self.path.display(), "loading the data of Redis");
+            tracing::info!(percent, file = %self.path.display(), "loading Redis data");
         }
     }
 }

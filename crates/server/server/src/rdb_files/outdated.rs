@@ -146,7 +146,7 @@ impl<'c> PreviousFile<'c> {
             Ok(())
         });
         if let Err(error) = noted {
-            tracing::warn!(%error, "files of Redis not noted");
+            tracing::warn!(%error, "failed to update the list of known Redis files");
         }
     }
 }

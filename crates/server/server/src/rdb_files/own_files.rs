@@ -138,7 +138,7 @@ pub(crate) fn take_over(config: &Config, sources: &Sources) {
     if keeps_append_only(config)
         && let Err(error) = AppendOnly::of(config).mark_outdated()
     {
-        tracing::warn!(%error, "append-only files not marked as outdated: a Redis would load them");
+        tracing::warn!(%error, "failed to mark the append-only files as outdated: Redis would still load them");
     }
     // Last: with these names, a start expects the manifest.
     let noted = update_list(config, |known| {
@@ -146,7 +146,7 @@ pub(crate) fn take_over(config: &Config, sources: &Sources) {
         Ok(())
     });
     if let Err(error) = noted {
-        tracing::warn!(%error, "names of the files of Redis not noted");
+        tracing::warn!(%error, "failed to record the names of the Redis files");
     }
 }
 
@@ -157,9 +157,10 @@ pub(crate) fn retire(config: &Config, sources: &Sources) {
     if !files.is_empty() {
         match keep(config, &files).and_then(|_| files.iter().try_for_each(fs::remove_file)) {
             Ok(()) => tracing::warn!(
-                "files of Redis moved to `{ORIGINALS}`: a sharded cluster writes none; set `backup-to`"
+                "Redis files moved to `{ORIGINALS}`, because a sharded cluster does not update \
+                 them; set `backup-to` for backups"
             ),
-            Err(error) => tracing::error!(%error, "outdated files of Redis not moved aside"),
+            Err(error) => tracing::error!(%error, "failed to move outdated Redis files aside"),
         }
     }
     divergence::note_files(config, sources, &[]);
@@ -196,7 +197,7 @@ pub(super) fn keep_as(config: &Config, files: &[(&Path, &Path)]) -> io::Result<P
         target.ancestors().take_while(|it| *it != config.dir).try_for_each(sync_directory)?;
     }
     let folder = kept.display();
-    tracing::info!(%folder, "files of Redis kept before they are replaced: remove them when you like");
+    tracing::info!(%folder, "kept the original Redis files before replacing them: remove them when you no longer need them");
     Ok(kept)
 }
 

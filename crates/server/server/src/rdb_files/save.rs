@@ -74,7 +74,7 @@ pub(crate) fn save(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
         // The RDB file does not depend on the checkpoint, and may fit once the old one is removed.
         checkpoint if server.checkpoints.writes_files() => {
             if let Err(error) = checkpoint {
-                tracing::warn!(%error, "checkpoint failed: the next start will take longer");
+                tracing::warn!(%error, "checkpoint failed: the next startup will take longer");
             }
             replace_file(server, at_shutdown)
         }
@@ -164,7 +164,7 @@ fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
             keys = file.write(&unfinished, &proceed)?;
             own_files::install(&config, &unfinished, &path)?;
             if let Err(error) = previous.remove_outdated() {
-                tracing::warn!(%error, "outdated RDB file not removed");
+                tracing::warn!(%error, "failed to remove the outdated RDB file");
             }
         }
         server.checkpoints.set_saved(sequence, unlogged);
@@ -266,12 +266,13 @@ impl NewFile {
             let fields = written.lost_field_deadlines;
             tracing::warn!(
                 fields,
-                "the RDB file lacks deadlines of hash fields: `rdb-format redis-7`"
+                "the RDB file omits the expiry times of hash fields because of `rdb-format \
+                 redis-7`"
             );
         }
         if written.lost_producers > 0 {
             let streams = written.lost_producers;
-            tracing::warn!(streams, "the RDB file lacks idempotent producers: see `rdb-format`");
+            tracing::warn!(streams, "the RDB file omits idempotent producers: see `rdb-format`");
         }
         Ok(written.keys)
     }
@@ -303,7 +304,8 @@ pub(super) fn format(
                 };
                 tracing::info!(
                     fields,
-                    "hash fields have deadlines, so the RDB file needs {reader} or later: see `rdb-format`"
+                    "hash fields have expiry times, so the RDB file needs {reader} or later: see \
+                     `rdb-format`"
                 );
                 format
             }

@@ -62,7 +62,7 @@ pub(crate) fn inherit_defaults(config: &mut Config, sources: &Sources) {
         None => config.save = SavePoints::default_of_redis(),
         Some(points) if points.is_empty() => tracing::warn!(
             file = %path.display(),
-            "the RDB file lacks later writes until the next SAVE, as `save` is empty"
+            "the RDB file lacks later writes until the next SAVE, because `save` is empty"
         ),
         Some(_) => {}
     }
@@ -145,7 +145,7 @@ pub(crate) fn refresh_list(server: &Server) {
         Ok(())
     });
     if let Err(error) = refreshed {
-        tracing::warn!(%error, "files of Redis not noted");
+        tracing::warn!(%error, "failed to update the list of known Redis files");
     }
 }
 
@@ -229,7 +229,7 @@ pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
         Ok(())
     });
     if let Err(error) = noted {
-        tracing::warn!(%error, "files of Redis not noted");
+        tracing::warn!(%error, "failed to update the list of known Redis files");
     }
     let is_wanted = match final_save {
         FinalSave::Always => true,
@@ -244,7 +244,7 @@ pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
         server.checkpoints.begin_next();
         // This comes first, because a service manager may kill the process during a long save.
         if let Err(error) = set_aside_if_outdated(server) {
-            tracing::warn!(%error, "outdated RDB file not renamed");
+            tracing::warn!(%error, "failed to rename the outdated RDB file");
         }
         outcome = save(server, AtShutdown::Continue);
         is_current = outcome.is_ok();

@@ -55,7 +55,7 @@ pub(crate) fn send(
         });
         match sent {
             Ok(keys) => tracing::info!(client = id, keys, "RDB file sent"),
-            Err(error) => tracing::warn!(client = id, %error, "RDB file not sent"),
+            Err(error) => tracing::warn!(client = id, %error, "failed to send the RDB file"),
         }
     })
 }
@@ -86,7 +86,7 @@ fn note_transfer(server: &Server, header: Header, until: u64) {
         && !server.transience.is_active()
         && let Err(error) = own_files::update_list(&config, note)
     {
-        tracing::warn!(%error, "transfer not noted: a start would load its file from `dir`");
+        tracing::warn!(%error, "failed to record the RDB transfer: if its file is placed in `dir`, it will be loaded at startup");
     }
 }
 

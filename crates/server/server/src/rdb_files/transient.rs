@@ -171,6 +171,6 @@ pub(crate) fn make_durable(server: &Server, next: &Config) -> io::Result<()> {
     server.transience.end();
     own_files::take_over(next, server.config.sources());
     server.search.resume_saving();
-    tracing::info!(directory = %next.dir.display(), "data is kept from now on");
+    tracing::info!(directory = %next.dir.display(), "persistence is now enabled");
     Ok(())
 }

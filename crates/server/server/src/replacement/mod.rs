@@ -159,7 +159,7 @@ fn compile(config: &LiveConfig, staging: &Staging) -> Result<Catalog, CommandErr
     for entry in staging.entries().iter() {
         match catalog.add(config, entry, IfExists::Replace, Origin::Stored) {
             Err(error) if config.current().skip_unreadable == Switch::Yes => {
-                tracing::warn!(%error, "skipped: a library or an index");
+                tracing::warn!(%error, "skipped a function library or search index");
             }
             outcome => outcome?,
         }

@@ -122,7 +122,7 @@ fn move_staged(data: &Data, led: &Led, staged: &[Database]) -> CommandResult {
     match led.rewrite(data, staged, MOVED_AT_ONCE, move_key)? {
         None => Ok(()),
         Some(error) if data.config().current().skip_unreadable == Switch::Yes => {
-            tracing::warn!(%error, "skipped: a corrupt record of the new data");
+            tracing::warn!(%error, "skipped a corrupt record in the new data");
             Ok(())
         }
         Some(error) => Err(CommandError::because(format!(

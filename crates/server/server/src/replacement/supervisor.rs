@@ -52,7 +52,7 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
                 Some(Ok(())) => TICK,
                 Some(Err(error)) => {
                     if last_error.replace(error.to_string()) != last_error {
-                        tracing::warn!(%error, "replacement of the data delayed; retrying");
+                        tracing::warn!(%error, "data replacement delayed; retrying");
                     }
                     RETRY_DELAY
                 }
@@ -70,7 +70,7 @@ fn advance(server: &Arc<Server>, mark: &Mark) -> CommandResult {
         Phase::Preparing | Phase::Staging
             if is_abandoned(server.cluster.as_deref(), &server.loading, &server.config, mark) =>
         {
-            tracing::warn!("new data incomplete: discarding it; the old data stays");
+            tracing::warn!("new data incomplete: discarding it and keeping the old data");
             Some(Phase::Discarding)
         }
         Phase::Preparing | Phase::Staging => return Ok(()),
@@ -126,7 +126,7 @@ fn end_if_silent(config: &LiveConfig, staging: &Staging) -> bool {
     if staging.is_idle_for(timeout, clock::monotonic()) {
         tracing::warn!(
             seconds = timeout.as_secs(),
-            "restore timed out: its client is silent for longer than repl-timeout"
+            "restore timed out: its client has been idle for longer than repl-timeout"
         );
         staging.end();
     }

@@ -100,7 +100,7 @@ impl ServerContext<'_, '_> {
         if result.is_ok() && !reply.is_cut() && !self.has_whole_reply(&reply.buffer()[start..]) {
             let client = self.session.client().id().0;
             let command = self.spec.full_name;
-            tracing::error!(client, command, "closed: a stored value is malformed");
+            tracing::error!(client, command, "connection closed: a stored value is malformed");
             self.session.close();
             result = Err(WRONG_LENGTH);
         }

@@ -201,7 +201,7 @@ impl Host for LoadingHost {
     }
 
     fn log(&mut self, _: LogLevel, message: &str) {
-        tracing::info!(text = message, "library of functions");
+        tracing::info!(text = message, "function library");
     }
 
     fn check(&mut self) -> Verdict {

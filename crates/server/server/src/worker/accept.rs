@@ -57,7 +57,7 @@ impl Acceptor {
                 Err(error) => {
                     // For example, there are too many open files. Existing connections go on.
                     if self.failed.insert(number) {
-                        tracing::warn!(%error, "cannot accept connections for now");
+                        tracing::warn!(%error, "temporarily unable to accept connections");
                     }
                     return;
                 }
@@ -139,7 +139,7 @@ impl Connections {
     ) -> Option<usize> {
         let token = self.slab.vacant_key();
         if let Err(error) = socket.register(self.poll.registry(), Token(token)) {
-            tracing::warn!(%error, "cannot watch a connection");
+            tracing::warn!(%error, "failed to register a connection for polling");
             self.handle.connections().fetch_sub(1, Ordering::Relaxed);
             return None;
         }

@@ -306,6 +306,6 @@ impl Connections {
 pub(super) fn note_output_limit(clients: &Clients, connection: &Connection, why: &str) {
     let client = connection.client().id().0;
     let pending = connection.output.pending();
-    tracing::warn!(client, pending, "closed: output buffer limit ({why})");
+    tracing::warn!(client, pending, "connection closed: output buffer limit exceeded ({why})");
     clients.note(ConnectionEvent::OverOutputLimit);
 }

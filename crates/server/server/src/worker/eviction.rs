@@ -50,7 +50,7 @@ impl Connections {
                 client = victim.id().0,
                 address = victim.origin().peer(),
                 bytes = victim.memory(),
-                "disconnected: the buffers of all clients are beyond maxmemory-clients"
+                "client disconnected: the total size of client buffers exceeds maxmemory-clients"
             );
             if victim.worker() != self.number {
                 self.server.workers.all()[victim.worker()].send(Message::Kill(victim.id()));

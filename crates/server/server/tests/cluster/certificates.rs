@@ -76,7 +76,7 @@ fn start(directory: &Path, authority: &Authority, valid: Duration) -> (TestClust
 
 /// Has all nodes read their certificates again.
 fn reload(cluster: &TestCluster) {
-    let reloaded = "certificates between nodes reloaded";
+    let reloaded = "peer certificates reloaded";
     let before: Vec<usize> = (0..3).map(|node| cluster.count_in_log(node, reloaded)).collect();
     for (node, before) in before.into_iter().enumerate() {
         cluster.signal(node, "-HUP");

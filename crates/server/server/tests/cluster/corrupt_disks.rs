@@ -245,12 +245,12 @@ fn corrupt_elements_on_all_nodes_and_a_forged_value_are_repaired_in_place() {
         // The node then only quarantines the old place.
         eventually(&format!("node {node} does not repair its record"), || {
             has_logged("corrupt record repaired")
-                || (has_logged("corrupt place quarantined") && !has_logged("corrupt record found"))
+                || (has_logged("corrupt region quarantined") && !has_logged("corrupt record found"))
         });
     }
     forge(&mut cluster, 1, 7);
-    cluster.await_log(1, "no more until all its records are compared", 1);
-    cluster.await_log(1, "as the other replicas again", 1);
+    cluster.await_log(1, "until all its records have been compared", 1);
+    cluster.await_log(1, "matches the other replicas again", 1);
     for node in 0..3 {
         await_read(&cluster, node);
         let mut connection = Connection::open(cluster.address(node)).unwrap();

@@ -96,7 +96,7 @@ fn a_removed_node_is_recovered_and_ends_the_nodes_that_have_forgotten_it() {
     // The removed node does not know the only survivor.
     cluster.set_join(Some(cluster.peer(spare).to_owned()));
     cluster.run(2);
-    cluster.await_log(2, "is no member any more", 1);
+    cluster.await_log(2, "is no longer a member", 1);
     let (_, plan) = cluster.operate(spare, &["recover"]);
     assert!(plan.contains("becomes a member again") && plan.contains("IS OUTDATED"), "{plan}");
     let code = &plan.split_once("--confirm ").unwrap().1[..8];

@@ -27,7 +27,7 @@ fn assert_refused((code, said): (Option<i32>, String), why: &str) {
 
 /// How many clusters the nodes have founded, by their logs.
 fn founded(cluster: &TestCluster) -> usize {
-    (0..3).map(|node| cluster.count_in_log(node, "cluster founded cluster=")).sum()
+    (0..3).map(|node| cluster.count_in_log(node, "cluster bootstrapped cluster=")).sum()
 }
 
 #[test]

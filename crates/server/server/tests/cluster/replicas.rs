@@ -55,7 +55,7 @@ fn a_replica_of_any_node_gets_every_kind_of_change() {
     expect(&mut reader, &[("DBSIZE", "0"), ("SUBSCRIBE news", "[subscribe news 1]")]);
     expect(&mut client, &[("PUBLISH news hello", "0")]);
     assert_eq!(shown(&reader.reply().unwrap()), "[message news hello]");
-    assert_eq!(cluster.count_in_log(leader, "replica has got a snapshot"), 1);
+    assert_eq!(cluster.count_in_log(leader, "snapshot sent to replica"), 1);
 
     expect(&mut client, &[("CONFIG SET min-replicas-to-write 3", "OK"), ("SET a 1", "OK")]);
     drop(replica);
@@ -120,6 +120,6 @@ fn a_replica_resumes_from_the_change_stream_of_each_leader() {
     let mut client = connect(&cluster, [next, last].into_iter().find(leads).unwrap());
     expect(&mut client, &[("RPUSH list fifth", "5"), ("WAIT 2 0", "2")]);
     expect(&mut replica.connect(), &[("LRANGE list 0 -1", "[first second third fourth fifth]")]);
-    let snapshots = (0..3).map(|node| cluster.count_in_log(node, "replica has got a snapshot"));
+    let snapshots = (0..3).map(|node| cluster.count_in_log(node, "snapshot sent to replica"));
     assert_eq!(snapshots.sum::<usize>(), 1);
 }

@@ -200,7 +200,7 @@ fn go_over(
             if asked.on_corruption == OnCorruption::Fail || matches!(error, Error::NotInMemory) {
                 return Err(error.into());
             }
-            tracing::error!(%error, "SCAN left out a key that cannot be read");
+            tracing::error!(%error, "SCAN skipped an unreadable key");
         }
         (next, left) = (scanned.next, left - step);
         if left == 0 {

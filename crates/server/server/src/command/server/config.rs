@@ -183,7 +183,7 @@ fn rewrite_if_expected(server: &Arc<Server>, before: &Config, pairs: &[(&[u8], &
         && (!is_on(before) || pairs.iter().any(begins_backup))
         && let Err(error) = rewrite::start(server)
     {
-        tracing::info!(%error, "no rewrite of the append-only files begun");
+        tracing::info!(%error, "append-only file rewrite not started");
     }
 }
 

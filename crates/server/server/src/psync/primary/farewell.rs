@@ -86,7 +86,7 @@ pub(crate) fn abort(server: &Server) -> bool {
     }
     progress.aborted += 1;
     server.clients.pause().end_for_shutdown();
-    tracing::warn!("shutdown aborted: clients can write");
+    tracing::warn!("shutdown aborted: accepting writes again");
     true
 }
 
@@ -106,7 +106,7 @@ impl Paused {
         for replica in feed.lacking(feed.changed_until()) {
             let address = replica.client.origin().peer();
             let offset = replica.offset();
-            tracing::warn!(replica = address, offset, "replica may lack the last writes");
+            tracing::warn!(replica = address, offset, "replica may be missing the latest writes");
         }
         feed.close();
         // Adds the last keys that have expired.

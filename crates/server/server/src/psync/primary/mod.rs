@@ -102,7 +102,7 @@ fn send(
     match resume::resume(server, client, (announced, &request), to)? {
         Some(offset) => {
             syncs.resumed.fetch_add(1, Ordering::Relaxed);
-            tracing::info!(replica, offset, "replica continues");
+            tracing::info!(replica, offset, "replica resumed from its offset");
         }
         None => {
             if matches!(&request, Request::After { id, .. } if id.as_slice() != b"?") {
@@ -118,7 +118,7 @@ fn send(
             }
             let content = (&dump, format, database);
             let keys = snapshot::send(&server.primary, client, announced, content, to)?;
-            tracing::info!(replica, keys, offset, "replica has got a snapshot");
+            tracing::info!(replica, keys, offset, "snapshot sent to replica");
         }
     }
     to.flush()?;

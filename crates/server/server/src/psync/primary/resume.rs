@@ -79,7 +79,7 @@ fn join_stream(server: &Server) -> io::Result<()> {
             Bookkeeping::propose(&server.data, state, |state| state.propose_head(notes))
                 .commit(&server.data)
         {
-            tracing::warn!(%error, "offsets of replicas not stored");
+            tracing::warn!(%error, "failed to store replication offsets");
             return feed.lock_queue(data).map(drop).ok_or(LOST);
         }
         if let Some(cursor) = stream.cursor()? {

@@ -136,7 +136,7 @@ fn run(server: &Server) {
     let rewrites = &server.primary.rewrites;
     let end = |status: &mut Status, outcome: Result<(), &io::Error>| {
         if let Err(error) = outcome {
-            tracing::warn!(%error, "append-only files not written");
+            tracing::warn!(%error, "failed to write the append-only files");
         }
         let seconds = Some(clock::monotonic().saturating_sub(began).as_secs());
         let has_failed = outcome.is_err();
@@ -158,7 +158,7 @@ fn run(server: &Server) {
         Ok((mut later, base_length)) => {
             end(&mut rewrites.status.lock(), Ok(()));
             let why = follow(server, &mut later, base_length.max(APPENDED_LENGTH));
-            tracing::info!(%why, "append-only files outdated: send BGREWRITEAOF before a copy");
+            tracing::info!(%why, "append-only files outdated: send BGREWRITEAOF before copying them");
             stop_appending(server);
         }
         Err(error) => {
@@ -245,7 +245,7 @@ fn append(server: &Server, later: &mut Appended, timeout: Duration) -> io::Resul
 /// Makes a Redis refuse the files. If that is impossible, `INFO` and the metrics report a failure.
 fn mark_outdated(server: &Server) {
     if let Err(error) = AppendOnly::of(&server.config.current()).mark_outdated() {
-        tracing::warn!(%error, "append-only files not marked as outdated: a Redis would load them");
+        tracing::warn!(%error, "failed to mark the append-only files as outdated: Redis would still load them");
         server.primary.rewrites.status.lock().has_failed = true;
     }
 }

@@ -85,7 +85,7 @@ impl Inheritance {
     /// If there are too many threads.
     pub fn complete(self, server: &Arc<Server>) -> io::Result<()> {
         if let Err(error) = Position::remove(&server.data) {
-            tracing::warn!(%error, "outdated offset not removed");
+            tracing::warn!(%error, "failed to remove an outdated replication offset");
         }
         if let Some(keys) = self.keys {
             server.jobs.run_in_background(Box::new(move |server| find_expired(server, &keys)));
@@ -131,6 +131,6 @@ pub(crate) fn at_shutdown(server: &Server) {
     let Some(position) = last_position(server) else { return };
     let stored = server.data.open_bookkeeping().map_err(Into::into);
     if let Err(error) = stored.and_then(|()| server.data.commit_bookkeeping(position.batch())) {
-        tracing::warn!(%error, "offset not stored: replicas need a snapshot after the restart");
+        tracing::warn!(%error, "failed to store the replication offset: replicas will need a snapshot after the restart");
     }
 }

@@ -148,7 +148,7 @@ impl Contact {
             (Value::Error(error), _)
                 if matches!(error.kind(), ErrorKind::NoPermission | ErrorKind::Generic) =>
             {
-                tracing::warn!(%error, "the source refuses INFO: it is followed as a single Redis");
+                tracing::warn!(%error, "the source rejected INFO: treating it as a standalone Redis");
                 Ok(Info::default())
             }
             (Value::Error(error), _) => Err(link::refused(&error.to_string())),

@@ -151,7 +151,7 @@ pub(super) fn check(config: &LiveConfig, refused: &[Refused]) -> Result<(), Fail
                 "this server refuses what is at offset {offset}: {error}; to go on without it, set skip-unreadable"
             )));
         }
-        tracing::warn!(offset, error, "skipped");
+        tracing::warn!(offset, error, "skipped data from the replication source");
     }
     Ok(())
 }
@@ -182,7 +182,7 @@ impl<'r> Follower<'r> {
                 Err(Failure::Broken(error)) => {
                     let source = self.master.address();
                     let again_after = PAUSE.as_secs();
-                    tracing::warn!(%source, error, again_after, "source lost");
+                    tracing::warn!(%source, error, again_after, "lost the connection to the replication source");
                     *self.round.following.failure.lock() = Some(error);
                 }
                 outcome => outcome?,
@@ -244,7 +244,7 @@ impl<'r> Follower<'r> {
         let length = input.snapshot_length()?;
         master.set_link(LinkState::Loading);
         let bytes = if let RdbLength::Bytes(bytes) = length { Some(bytes) } else { None };
-        tracing::info!(source = %master.address(), bytes, "receiving the snapshot of a Redis");
+        tracing::info!(source = %master.address(), bytes, "receiving a snapshot from the replication source");
         input.get_mut().set_beat(Beat::Line);
         self.has_had_snapshot = true;
         let staging = self.round.begin_snapshot(master, || _ = input.get_mut().send_beat())?;
@@ -277,7 +277,7 @@ impl<'r> Follower<'r> {
             position.id = id.into();
             self.begin_at(&position);
         }
-        tracing::info!(source = %self.master.address(), offset = position.offset, "following again");
+        tracing::info!(source = %self.master.address(), offset = position.offset, "replication resumed");
         Ok(position)
     }
 

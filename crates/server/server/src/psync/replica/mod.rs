@@ -162,7 +162,7 @@ fn make_independent(server: &Arc<Server>, order: &Order) -> CommandResult {
     expiry::release(&server.data);
     let completed = inheritance.map_or(Ok(()), |inheritance| inheritance.complete(server));
     accept_writes(&server.data, &server.replica);
-    tracing::info!(source = %before.source, offset, "independent: clients can write");
+    tracing::info!(source = %before.source, offset, "replication stopped: clients can write");
     completed.map_err(CommandError::because)
 }
 
@@ -171,7 +171,7 @@ fn refuse_writes(replica: &Replica, clients: &Clients, workers: &Workers, source
     for client in clients.all() {
         workers.unblock(&client, UnblockReply::StateChanged);
     }
-    tracing::info!(%source, "replica of a Redis: clients can only read");
+    tracing::info!(%source, "replication started: clients can only read");
 }
 
 fn accept_writes(data: &Data, replica: &Replica) {

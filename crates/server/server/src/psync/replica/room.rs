@@ -85,7 +85,7 @@ pub(super) fn make(
     tracing::warn!(
         needed,
         room,
-        "no room for a snapshot beside the old data: removing the old data"
+        "not enough disk space for both the snapshot and the old data: removing the old data"
     );
     let staging = replacement::new_staging();
     let emptied =

@@ -79,7 +79,7 @@ pub(super) fn run(server: &Arc<Server>, following: &Following) {
             Failure::Broken(_) | Failure::Unable(_) | Failure::Outdated(_) => PAUSE,
         };
         let again_after = pause.as_secs();
-        tracing::warn!(source = %following.source, %error, again_after, "source lost");
+        tracing::warn!(source = %following.source, %error, again_after, "lost the connection to the replication source");
         *following.failure.lock() = Some(error.to_string());
         following.end.pause(pause);
     }
@@ -149,7 +149,7 @@ impl Round<'_> {
             }
             for (master, address) in masters.iter().zip(found.into_values()) {
                 if master.address() != address {
-                    tracing::info!(old = %master.address(), new = %address, "failover of the source");
+                    tracing::info!(old = %master.address(), new = %address, "the replication source failed over");
                     master.status.lock().address = address;
                     master.disconnect();
                 }
@@ -220,7 +220,7 @@ impl Round<'_> {
         replacement::end_withholding(self.server);
         *self.snapshots.lock() = None;
         let keys = self.server.data.databases().key_count();
-        tracing::info!(source = %self.following.source, keys, "snapshot loaded: following");
+        tracing::info!(source = %self.following.source, keys, "snapshot loaded: streaming changes from the source");
         Ok(())
     }
 

@@ -106,7 +106,7 @@ impl Supervisor<'_> {
             if server.replica.refuses_writes() {
                 self.assign(None);
                 super::accept_writes(&server.data, &server.replica);
-                tracing::info!("independent: clients can write");
+                tracing::info!("replication stopped: clients can write");
             }
             return IDLE_TICK;
         };
@@ -127,7 +127,7 @@ impl Supervisor<'_> {
             (None, _) => Ok(()),
         };
         let Err(error) = outcome else { return TICK };
-        tracing::warn!(%error, "state of the replica not recorded; retrying");
+        tracing::warn!(%error, "failed to record the replication state; retrying");
         IDLE_TICK
     }
 
@@ -139,7 +139,7 @@ impl Supervisor<'_> {
         if let Some((source, term)) = &self.duty
             && self.leadership.term() != Some(*term)
         {
-            tracing::warn!(%source, "source no longer followed: leadership of {} lost", group_name(SHARD));
+            tracing::warn!(%source, "stopped replicating from the source: lost the leadership of {}", group_name(SHARD));
         }
         let replica = &self.server.replica;
         let server = self.server;

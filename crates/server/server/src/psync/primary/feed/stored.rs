@@ -115,7 +115,7 @@ impl History {
             stored.messages.extend_from_slice(command);
         } else if !std::mem::replace(&mut stored.has_lost, true) {
             tracing::warn!(
-                "messages for replicas lost: the change stream does not take them in time"
+                "messages for replicas lost: the change stream is not keeping up"
             );
         }
         self.has_news = true;
