@@ -29,7 +29,8 @@ pub const ALIASES: [Alias; 8] = [
     Alias {
         name: "appendfsync",
         of: "durability",
-        help: "always is always, everysec is interval:1s, no is os; any interval is shown as everysec",
+        help: "`always` maps to `always`, `everysec` to `interval:1s` and `no` to `os`; any \
+               interval is reported as `everysec`",
         show: |config| {
             let word = match config.durability {
                 Durability::Always => "always",
@@ -51,28 +52,29 @@ pub const ALIASES: [Alias; 8] = [
     Alias {
         name: "cluster-announce-hostname",
         of: "announce-address",
-        help: "its host, if it is a name; a start takes it with `cluster-preferred-endpoint-type hostname`",
+        help: "the host, if it is a host name; used at startup with \
+               `cluster-preferred-endpoint-type hostname`",
         show: |config| announced_host(config, HostKind::Name),
         amend: |_, _| Err(FOLLOWS),
     },
     Alias {
         name: "cluster-announce-ip",
         of: "announce-address",
-        help: "its host, if it is an IP address",
+        help: "the host, if it is an IP address",
         show: |config| announced_host(config, HostKind::Address),
         amend: |_, _| Err(FOLLOWS),
     },
     Alias {
         name: "cluster-announce-port",
         of: "announce-address",
-        help: "its port; 0 for none",
+        help: "the port, or 0 if no address is set",
         show: |config| config.announce_address.as_ref().map_or(0, Address::port).to_string(),
         amend: |_, _| Err(FOLLOWS),
     },
     Alias {
         name: "cluster-enabled",
         of: "cluster",
-        help: "the same, but no on a replicated server",
+        help: "identical, except that it is reported as `no` on a replicated server",
         show: |config| match config.replicated {
             Switch::Yes => Switch::No.word().to_owned(),
             Switch::No => config.cluster.word().to_owned(),
@@ -86,8 +88,8 @@ pub const ALIASES: [Alias; 8] = [
     Alias {
         name: "loglevel",
         of: "log-level",
-        help: "warning is warn, notice is info, verbose is debug; error is shown as warning, trace as \
-               debug",
+        help: "`warning` maps to `warn`, `notice` to `info` and `verbose` to `debug`; `error` is \
+               reported as `warning`, and `trace` as `debug`",
         show: |config| {
             let word = match config.log_level {
                 LogLevel::Error | LogLevel::Warn => "warning",
@@ -111,7 +113,7 @@ pub const ALIASES: [Alias; 8] = [
     Alias {
         name: "lua-time-limit",
         of: "busy-reply-threshold",
-        help: "the same",
+        help: "identical",
         show: |config| config.busy_reply_threshold.0.to_string(),
         amend: |config, text| {
             let number = text.parse::<i64>().ok().filter(|number| *number >= 0);
@@ -122,7 +124,7 @@ pub const ALIASES: [Alias; 8] = [
     Alias {
         name: "tls-cluster",
         of: "peer-tls-cert-file",
-        help: "yes if there is a file; yes without a file stops the start of a node",
+        help: "`yes` if a certificate is set; a node refuses to start with `yes` and no certificate",
         show: secures_peers,
         amend: |_, _| Err(FOLLOWS),
     },

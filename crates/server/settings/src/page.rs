@@ -13,63 +13,66 @@ const INTRODUCTION: &str = "\
 
 <!-- Made from crates/server/settings/src/table.rs: `UPDATE=1 cargo test -p aryavarth-settings` -->
 
-A setting can be given in several places. Each place overrides those above it:
+Settings come from four sources. Each source in this table overrides the ones above it:
 
-| | place | example |
+| | source | example |
 |---|---|---|
 | 1 | the default | |
-| 2 | the file that `--config` or `ARYAVARTH_CONFIG` names | `maxclients = 100` |
+| 2 | the file specified by `--config` or `ARYAVARTH_CONFIG` | `maxclients = 100` |
 | 3 | an environment variable, in upper case with `_` for `-` | `ARYAVARTH_MAXCLIENTS=100` |
 | 4 | an option of `aryavarth serve` | `--maxclients 100` |
 
-The file is in [TOML](https://toml.io), without tables. [deploy/aryavarth.toml](../deploy/aryavarth.toml) lists all
-settings. The server checks all of them at the start, and reports all errors at once, with line and column.
+The configuration file uses [TOML](https://toml.io), without tables. [deploy/aryavarth.toml](../deploy/aryavarth.toml) lists all
+settings. The server validates every setting at startup and reports all errors together, with their line and column.
 
-An unknown name is an error. This includes environment variables that begin with `ARYAVARTH_`, except those of the
+An unknown setting name is an error. This includes environment variables that begin with `ARYAVARTH_`, except those of the
 command line (`ARYAVARTH_ADDR`, `ARYAVARTH_USER`, `ARYAVARTH_PASSWORD`, `ARYAVARTH_FROM_PASSWORD`), and those that
 Kubernetes sets for a service with the name `aryavarth` (`ARYAVARTH_SERVICE_HOST` and similar ones).
-A [protection that a variable asks for](security.md#requested-protections) is in force, or the start fails.
-`aryavarth serve --check-config` reports wrong names, values and combinations, and starts no server.
+If an environment variable [requests a protection](security.md#requested-protections) that cannot be enforced, the server refuses to start.
+Run `aryavarth serve --check-config` to find invalid names, values and combinations without starting a server.
 
 * **Sizes** are written as in Redis: the units `kb`, `mb`, `gb` and `tb` are powers of 1024 (as are `KiB` to `TiB`, and
   `Ki` to `Ti` of Kubernetes), the units `k`, `m`, `g` and `t` are powers of 1000, and a number without a unit is in bytes.
-* **Times** of settings that exist in Redis are numbers without a unit. All other times have a unit: `500ms`, `10s`, `5m`,
+* **Durations** are plain numbers for settings that also exist in Redis. All other durations need a unit: `500ms`, `10s`, `5m`,
   `1h`, `1d`.
 * **Paths** are relative to the directory in which the server was started.
 
-*Live* settings can be changed with `CONFIG SET` while the server runs. One command changes all settings that it names,
-or none if one of them is refused. `CONFIG REWRITE` saves these changes to the file, and preserves its comments and order.
+*Live* settings can be changed with `CONFIG SET` while the server runs. The command is atomic: if one value is rejected,
+no setting changes. `CONFIG REWRITE` saves these changes to the file, and preserves its comments and order.
 It does not save settings from environment variables or options.
 
 ## Cluster-wide settings and users
 
-In a [replicated server](replicated.md) or a [cluster](cluster.md), these commands change all nodes. Any node accepts them.
+In a [replicated server](replicated.md) or a [cluster](cluster.md), you can send the following commands to any node, and they
+take effect on all nodes.
 
 | command | effect on each node |
 |---|---|
-| `CONFIG CLUSTER-SET name value [name value …]` | as `CONFIG SET` |
-| `CONFIG CLUSTER-UNSET name [name …]` | the setting gets the value that it had on the node before |
-| `ACL CLUSTER-SETUSER user [rule …]` | as `ACL SETUSER`. The first command for a name starts from the user of the node that runs it |
-| `ACL CLUSTER-DELUSER user [user …]` | as `ACL DELUSER`, also for users of the node's files |
-| `ACL CLUSTER-UNSETUSER user [user …]` | ends `CLUSTER-SETUSER` or `CLUSTER-DELUSER`: the node's own user applies again, if it has one |
+| `CONFIG CLUSTER-SET name value [name value …]` | like `CONFIG SET` |
+| `CONFIG CLUSTER-UNSET name [name …]` | restores the value that the setting previously had on that node |
+| `ACL CLUSTER-SETUSER user [rule …]` | like `ACL SETUSER`. The first command for a name starts from that user's rules on the node that executes it |
+| `ACL CLUSTER-DELUSER user [user …]` | like `ACL DELUSER`, including users defined in the node's own files |
+| `ACL CLUSTER-UNSETUSER user [user …]` | undoes `CLUSTER-SETUSER` or `CLUSTER-DELUSER`: the node's own user applies again, if it has one |
 
-The reply means that the change is committed in the log of the meta group, which needs a majority, and that the reachable nodes have
-applied it. Other nodes apply it when they [return or join](security.md#cluster-wide-users). On a replicated server, plain `CONFIG SET`
+A successful reply means that a majority has committed the change to the meta group's log, and that all reachable nodes have
+applied it. The remaining nodes apply it when they [return or join](security.md#cluster-wide-users). On a replicated server, plain `CONFIG SET`
 and `ACL` [change all nodes, too](replicated.md#users-and-settings).
 
-* **Precedence.** A cluster-wide value overrides the four places above, also after a restart. A node warns if it hides one of its own users.
+* **Precedence.** A cluster-wide value overrides all four sources above, even after a restart. A node logs a warning if
+  the cluster overrides one of its locally defined users.
 * **In a sharded cluster**, a later `CONFIG SET`, `ACL SETUSER` or `ACL DELUSER`
-  overrides it on one node, until that node restarts or the cluster-wide entry is set again or unset. `ACL LOAD` and `SIGHUP` also
+  overrides the cluster-wide value on one node, until that node restarts or the cluster-wide entry is set again or unset. `ACL LOAD` and `SIGHUP` also
   return a user to its cluster-wide rules. `CONFIG REWRITE` and `ACL SAVE` do not save cluster-wide values there.
-* **Refused** are invalid values, settings that are not live, and those that describe a machine: paths, the passwords of key files,
+* **Restrictions.** Invalid values, settings that are not live, and machine-specific settings are rejected. The last group
+  consists of paths, the passwords of key files,
   announced addresses, `admin-hosts`, `availability-zone`, `bind-source-addr`, `dbfilename`, `oom-score-adj*` and `socket-mark-id`.
   Instead of `requirepass`, use `ACL CLUSTER-SETUSER default resetpass >PASSWORD`.
 * **A node may be unable to apply a value**, such as a `maxclients` above its limit of open files. It logs `setting not applied`,
-  and keeps its value. `aryavarth cluster status` shows [where nodes differ](cluster.md#differences-between-nodes).
+  and keeps its previous value. `aryavarth cluster status` shows [where nodes differ](cluster.md#differences-between-nodes).
 * **Keep your connection open** after you lower `maxclients` or `maxmemory-clients`. A restart does not undo a value that locks
   out all clients; only `CONFIG CLUSTER-UNSET` does.
-* **Size.** All entries together have at most 128 KiB, which is enough for about 500 users. A deleted user keeps a small entry.
-  At the limit, a replicated server drops these entries, and its nodes take no users with new names from their files any more, except by `ACL LOAD`.
+* **Size.** Cluster-wide settings and users are limited to a total of 128 KiB, which is enough for about 500 users. A deleted user keeps a small entry.
+  At the limit, a replicated server drops these entries, and its nodes stop importing new users from their files, except through `ACL LOAD`.
 * **Backups** contain neither settings nor users.
 ";
 
@@ -103,19 +106,21 @@ pub fn documentation() -> String {
 /// The section about the names of Redis.
 fn redis(page: &mut String) {
     page.push_str(
-        "\n## Names of Redis settings\n\n`redis-server` and `CONFIG` know every name that Redis 8.8 or Valkey 9.1 \
-         has. Some names set another setting, and are not allowed in a file in TOML:\n\n\
+        "\n## Names of Redis settings\n\n`redis-server` and `CONFIG` recognize every setting of Redis 8.8 and \
+         Valkey 9.1. The following names are aliases for other settings, and are not allowed in a \
+         TOML file:\n\n\
          | name | setting | values |\n|---|---|---|\n",
     );
     for alias in &ALIASES {
         write(page, format_args!("| `{}` | `{}` | {} |\n", alias.name, alias.of, alias.help));
     }
     for (synonym, usual) in SYNONYMS.iter().filter(|(_, usual)| Setting::find(usual).is_some()) {
-        write(page, format_args!("| `{synonym}` | `{usual}` | the same |\n"));
+        write(page, format_args!("| `{synonym}` | `{usual}` | identical |\n"));
     }
     page.push_str(
-        "\nThese would change answers in a way that the server lacks. Such a value stops the start, and \
-         `CONFIG SET` refuses it. A single server ignores those for clusters, as Redis does:\n\n\
+        "\nSome values of the following options ask for behavior that this server does not \
+         implement. Such values are rejected at startup and by `CONFIG SET`. Like Redis, a \
+         standalone server ignores the cluster options:\n\n\
          | name and default | why | what to do |\n|---|---|---|\n",
     );
     for it in RESTRICTED {
@@ -125,8 +130,8 @@ fn redis(page: &mut String) {
         );
     }
     page.push_str(
-        "\nThe others are accepted everywhere and kept, so that files, scripts and clients work \
-         unchanged, but they have no effect:\n\n\
+        "\nAll remaining Redis options have no effect. They are accepted and stored so that \
+         existing configuration files, scripts and clients work unchanged:\n\n\
          | names and defaults | why |\n|---|---|\n",
     );
     for group in groups() {

@@ -57,9 +57,10 @@ Examples:
   aryavarth compact --budget 64MiB";
 
 pub const BACKUP: &str = "\
-A backup has all databases, functions and deadlines. Clients of a server can read and write
-meanwhile; each shard is copied as of one moment. No other process may use a store in --dir.
-Only --hard-links keeps the keyspaces of an application, and needs no aryavarth-server to restore.
+A backup contains all databases, functions and expiry times. A server keeps serving reads and writes
+during the backup, and each shard is copied as a point-in-time snapshot. With --dir, no other
+process may have the store open. Only a backup made with --hard-links preserves an application's
+keyspaces and can be restored without aryavarth-server.
 
 Examples:
   aryavarth --addr 10.0.0.1:6379 backup /backups/monday
@@ -67,7 +68,8 @@ Examples:
   aryavarth --dir data backup --hard-links /backups/before-upgrade";
 
 pub const RESTORE: &str = "\
-A server or a cluster gets all of the backup or nothing. Its clients can only read meanwhile.
+Restoring to a server or a cluster is atomic: either the whole backup is applied or none of it.
+Clients can read, but not write, while the restore is running.
 
 Examples:
   aryavarth --dir /var/lib/new restore /backups/monday
@@ -93,16 +95,16 @@ Examples:
   aryavarth --dir store import --from redis://127.0.0.1:6379
   aryavarth --dir store import --from redis://127.0.0.1:6379/2 --match 'session:*'
 
-From an RDB file of Redis or Valkey, or from a running server with --from, keys of all types are
-copied with their times of expiry, and libraries of functions. Databases keep their numbers. Keys
-of types that modules add are skipped with a warning, or with exit code 9 if --strict is given.
-Keys that are too long, or that the target refuses, are named, and the exit code is 9 unless
---skip-unreadable is given. The variable ARYAVARTH_FROM_PASSWORD can contain the password of the
-source.
+An import from a Redis or Valkey RDB file, or from a running server (--from), copies keys of all
+types, their expiry times, and function libraries. Database numbers are preserved. Keys of module
+types are skipped with a warning, or with exit code 9 if --strict is given. Keys that are too long
+or that the target rejects are listed, and the exit code is 9 unless --skip-unreadable is given.
+You can pass the source's password in ARYAVARTH_FROM_PASSWORD.
 
-With --from, clients can use the server meanwhile: what they change is copied again. Stop them
-before the end, which is awaited for 10 seconds. If they still write then, or if the server does not
-report changes (Redis 5), the exit code is 7 and the copy lacks writes.";
+With --from, clients can keep using the source, and the keys that they modify are copied again.
+Stop the clients before the import finishes; it waits 10 seconds for writes to cease. If writes
+continue, or if the source does not report changes (Redis 5), the copy is missing writes and the
+exit code is 7.";
 
 pub const MIGRATE: &str = "\
 Examples:
@@ -110,10 +112,10 @@ Examples:
   aryavarth migrate redis://old:6379 --to new:6379
   aryavarth migrate finish --to new:6379
 
-The new server becomes a replica of the old one, whose clients go on as before. This command ends
-when it has caught up; it can be interrupted and repeated. The new server follows until `migrate
-finish`, and must reach the old one at the address in the URL. The variable ARYAVARTH_FROM_PASSWORD
-can contain the password of the old server.";
+The new server becomes a replica of the old one, which keeps serving its clients. This command exits
+once the replica has caught up, and is safe to interrupt and run again. Replication continues until
+`migrate finish`. The new server must be able to reach the old one at the address in the URL. You
+can pass the old server's password in ARYAVARTH_FROM_PASSWORD.";
 
 pub const CHANGES: &str = "\
 Examples:
@@ -121,9 +123,9 @@ Examples:
   aryavarth changes --prefix user: --json
   aryavarth changes --addr a:6379,b:6379 --from 1798265371204-3
 
-The server needs the setting changes-keep. Each line has a position, a database, and the change as a
-command of Redis. Save the position of the last line that you have handled, and give it to --from
-next time. The command reconnects after a restart or a failover, and fails if changes are missing.";
+Requires the changes-keep setting on the server. Each line contains a position, a database, and the
+change as a Redis command. To resume later, pass the last position that you processed to --from.
+The command reconnects after a restart or a failover, and fails if changes are missing.";
 
 pub const EXPORT: &str = "\
 Examples:
@@ -131,9 +133,9 @@ Examples:
   aryavarth export - --format tsv | sort
   aryavarth export saved.jsonl --skip-damaged
 
-To bring all databases to Redis 7 or Valkey: `aryavarth export dump.rdb`, and start Redis with this
-file in its directory. Into a running server: `aryavarth export all.jsonl`, then `aryavarth --addr
-HOST:PORT import all.jsonl`.";
+To move all databases to Redis 7 or Valkey, run `aryavarth export dump.rdb` and start Redis with
+that file in its directory. To copy data into a running server, run `aryavarth export all.jsonl`
+and then `aryavarth --addr HOST:PORT import all.jsonl`.";
 
 pub const LOG: &str = "\
 Examples:

@@ -14,18 +14,18 @@ const INTRODUCTION: &str = "\
 
 <!-- Made from the lists in crates/server/server/tests/redis: `UPDATE=1 cargo test --workspace --test golden compatibility` -->
 
-This page has each command and subcommand of Redis 8.8, of the modules that it is shipped with, and of Valkey 9.1.
-[The server](server.md#commands) describes the differences that concern all commands, such as limits.
+This page lists every command and subcommand of Redis 8.8, its bundled modules, and Valkey 9.1, and shows whether Aryavarth supports it.
+[The server](server.md#commands) describes the differences that apply to all commands, such as limits.
 
-| word | meaning |
+| status | meaning |
 |---|---|
-| same | The command has the same arity here, and all keywords of that server's `COMMAND DOCS`. No difference is known. Of a module's command, only the name is compared in this way |
-| different | The command exists here. The note says what differs |
-| absent | This server lacks the command |
-| – | That server lacks the command |
+| same | There is no known difference: the command has the same arity, and every keyword in that server's `COMMAND DOCS`. For module commands, only the name is checked |
+| different | Aryavarth supports the command, with the differences described in the note |
+| absent | Aryavarth does not support the command |
+| – | The command does not exist in that release of Redis or Valkey |
 
-The column *tests* shows how well the replies are known. With *compared*, [tests](tests.md) send random forms of the command to this
-server and to a real one, though not to each release. With *script*, a golden script has its replies.
+The *tests* column shows how a command's replies are verified. *Compared* means that [tests](tests.md) send random variants of the command
+to both Aryavarth and a real server, though not to every release. *Script* means that a golden script checks the expected replies.
 ";
 
 #[derive(Default)]
@@ -163,7 +163,7 @@ fn shortcomings(own: &Syntax, peer: &Syntax) -> Vec<String> {
         peer.keywords.difference(&own.keywords).map(|it| format!("`{it}`")).collect();
     let missing = (!missing.is_empty()).then(|| format!("lacks {}", missing.join(", ")));
     let arities = own.arity.zip(peer.arity).filter(|(own, peer)| own != peer);
-    let arities = arities.map(|(own, peer)| format!("has the arity {own} instead of {peer}"));
+    let arities = arities.map(|(own, peer)| format!("has arity {own} instead of {peer}"));
     missing.into_iter().chain(arities).collect()
 }
 

@@ -6,8 +6,8 @@ use super::rule::Rule::{Size, Switch, Text, Whole, Word, Words};
 
 pub(super) static LATER_GROUPS: &[Group] = &[
     Group {
-        why: "they tune commands that fail here with an error: arrays, vector sets, `COMMANDLOG`, \
-              `CLUSTER SLOT-STATS` and migrations of slots",
+        why: "they tune commands that are not supported: arrays, vector sets, `COMMANDLOG`, \
+              `CLUSTER SLOT-STATS` and slot migration",
         options: &[
             live("array-slice-size", Whole(1, INT), "4096"),
             live("array-sparse-kmax", Whole(0, INT), "10"),
@@ -37,7 +37,7 @@ pub(super) static LATER_GROUPS: &[Group] = &[
         ],
     },
     Group {
-        why: "they change only the speed and the memory of Redis or Valkey",
+        why: "they only affect the speed and memory usage of Redis or Valkey",
         options: &[
             live("active-defrag-cycle-us", Whole(0, 100_000), "500"),
             live("dual-channel-replication-enabled", Switch, "no"),
@@ -57,7 +57,7 @@ pub(super) static LATER_GROUPS: &[Group] = &[
         ],
     },
     Group {
-        why: "they change only the speed and the memory of the search module of Redis",
+        why: "they only affect the speed and memory usage of the Redis search module",
         options: &[
             live("search-fork-gc-clean-threshold", Whole(0, LONG), "100"),
             live("search-fork-gc-retry-interval", Whole(1, LONG), "5"),
@@ -71,7 +71,7 @@ pub(super) static LATER_GROUPS: &[Group] = &[
         ],
     },
     Group {
-        why: "they change only the log and the statistics of Redis or Valkey",
+        why: "they only affect the logging and statistics of Redis or Valkey",
         options: &[
             live("cluster-compatibility-sample-ratio", Whole(0, 100), "0"),
             live("debug-context", Text, ""),
@@ -82,14 +82,14 @@ pub(super) static LATER_GROUPS: &[Group] = &[
         ],
     },
     Group {
-        why: "a file that cannot be read stops the start, and the error says how to go on",
+        why: "an unreadable file aborts startup with an error that explains how to proceed",
         options: &[
             live("aof-load-corrupt-tail-max-size", Size(0, LONG), "0"),
             live("rdb-version-check", Word(&["strict", "relaxed"]), "strict"),
         ],
     },
     Group {
-        why: "they belong to RDMA and to logins by certificate, which cannot be switched on",
+        why: "they configure RDMA and certificate-based logins, which are not supported",
         options: &[
             fixed("rdma-bind", Text, ""),
             fixed("rdma-completion-vector", Whole(-1, INT), "-1"),
@@ -99,7 +99,7 @@ pub(super) static LATER_GROUPS: &[Group] = &[
         ],
     },
     Group {
-        why: "the server always calls itself Redis",
+        why: "the server always identifies itself as Redis",
         options: &[live("extended-redis-compatibility", Switch, "no")],
     },
     Group {

@@ -43,7 +43,7 @@ const FACILITIES: Rule =
 
 static GROUPS: &[Group] = &[
     Group {
-        why: "the log is the database: each write is in it, whatever these say",
+        why: "the log is the database: every write is logged regardless of these options",
         options: &[
             live("aof-disable-auto-gc", Switch, "no"),
             live("aof-rewrite-incremental-fsync", Switch, "yes"),
@@ -55,7 +55,7 @@ static GROUPS: &[Group] = &[
         ],
     },
     Group {
-        why: "the RDB file has one form",
+        why: "RDB files are always written in the same way",
         options: &[
             live("rdb-del-sync-files", Switch, "no"),
             live("rdb-save-incremental-fsync", Switch, "yes"),
@@ -64,7 +64,7 @@ static GROUPS: &[Group] = &[
         ],
     },
     Group {
-        why: "`maxmemory-policy` needs no tuning here, and holds on all nodes of a cluster",
+        why: "`maxmemory-policy` needs no tuning here, and applies to all nodes of a cluster",
         options: &[
             live("maxmemory-eviction-tenacity", Whole(0, 100), "10"),
             live("maxmemory-samples", Whole(1, INT), "5"),
@@ -74,7 +74,7 @@ static GROUPS: &[Group] = &[
         ],
     },
     Group {
-        why: "deleting a value takes the same time, however long it is",
+        why: "deleting a value takes the same time regardless of its size",
         options: &[
             live("lazyfree-lazy-eviction", Switch, "no"),
             live("lazyfree-lazy-expire", Switch, "no"),
@@ -85,7 +85,8 @@ static GROUPS: &[Group] = &[
         ],
     },
     Group {
-        why: "they change how a replica gets its data, but not the data: after an error, it takes a new snapshot",
+        why: "they only affect how data reaches a replica; after an error, a replica resynchronizes \
+              from a new snapshot",
         options: &[
             live(
                 "propagation-error-behavior",
@@ -100,7 +101,7 @@ static GROUPS: &[Group] = &[
         ],
     },
     Group {
-        why: "the nodes of a cluster manage shards and failovers by themselves",
+        why: "the cluster manages shards and failovers automatically",
         options: &[
             live("cluster-allow-replica-migration", Switch, "yes"),
             live("cluster-announce-bus-port", Whole(0, 65_535), "0"),
@@ -113,18 +114,18 @@ static GROUPS: &[Group] = &[
         ],
     },
     Group {
-        why: "a shard with a majority serves, whatever happens to other shards",
+        why: "a shard with a quorum stays available regardless of the other shards",
         options: &[
             live("cluster-allow-pubsubshard-when-down", Switch, "yes"),
             live("cluster-require-full-coverage", Switch, "yes"),
         ],
     },
     Group {
-        why: "values are stored in one way",
+        why: "the storage format of lists is not configurable",
         options: &[live("list-compress-depth", Whole(0, INT), "0")],
     },
     Group {
-        why: "TLS uses secure ciphers only, and keys without a password",
+        why: "TLS supports only secure ciphers and unencrypted private keys",
         options: &[
             live("tls-ciphers", Text, ""),
             live("tls-ciphersuites", Text, ""),
@@ -138,7 +139,7 @@ static GROUPS: &[Group] = &[
         ],
     },
     Group {
-        why: "the operating system and the service manager do this, or it is not needed",
+        why: "these tasks are unnecessary, or left to the operating system and service manager",
         options: &[
             fixed("always-show-logo", Switch, "no"),
             fixed("aof_rewrite_cpulist", Text, ""),
@@ -165,7 +166,7 @@ static GROUPS: &[Group] = &[
         options: &[fixed("supervised", Word(&["upstart", "systemd", "auto", "no"]), "no")],
     },
     Group {
-        why: "the server does this work by itself, as needed",
+        why: "the server does this work automatically when needed",
         options: &[
             live("active-defrag-cycle-max", Whole(1, 99), "25"),
             live("active-defrag-cycle-min", Whole(1, 99), "1"),
@@ -190,7 +191,7 @@ static GROUPS: &[Group] = &[
         ],
     },
     Group {
-        why: "only tests of Redis set them",
+        why: "they are only used by the Redis test suite",
         options: &[
             live("key-load-delay", Whole(i32::MIN as i64, INT), "0"),
             live("loading-process-events-interval-bytes", Whole(1024, INT), "2097152"),
