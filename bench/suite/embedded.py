@@ -31,15 +31,15 @@ FIGURES = {
     Figure("ycsb-b", "95 % gets, 5 % sets (YCSB B), 2 threads"): ("summary", "ycsb_b_per_s", 1),
     Figure("ycsb-a", "half gets, half sets (YCSB A), 2 threads"): ("summary", "ycsb_a_per_s", 1),
     Figure("scan", "scan of 100 entries, 1 thread"): ("summary", "scan_per_s", 1),
-    Figure("busy-scan", "scan of 100 entries, 2 threads beside a writer"): ("summary", "busy_scan_per_s", 1),
-    Figure("busy-set", "set, 1 thread beside these scans"): ("summary", "sets_per_s", 1),
+    Figure("busy-scan", "scan of 100 entries, 2 threads, concurrent writer"): ("summary", "busy_scan_per_s", 1),
+    Figure("busy-set", "set, 1 thread, concurrent scans"): ("summary", "sets_per_s", 1),
     Figure("synced-1", "synced set, 1 thread"): ("durable-1w", "ops_per_s", 1),
     Figure("synced-32", "synced set, 32 threads"): ("durable-32w", "ops_per_s", 1),
     Figure("transaction", "transaction on two keys, 1 thread"): ("transaction-1t", "ops_per_s", 1),
     Figure("synced-transaction", "synced transaction on two keys, 8 threads"): ("transaction-durable-8t", "ops_per_s", 1),
     Figure("open", "open after `kill -9`", "ms"): ("summary", "open_wall_ms", 1),
-    Figure("heap", "memory for a key, without the page cache", "B"): ("summary", "rss_anon_per_key", 1),
-    Figure("disk", "disk space for a key", "B"): ("summary", "space_amplification", 16 + 100),
+    Figure("heap", "memory per key, without the page cache", "B"): ("summary", "rss_anon_per_key", 1),
+    Figure("disk", "disk space per key", "B"): ("summary", "space_amplification", 16 + 100),
 }
 
 
@@ -48,7 +48,7 @@ def measure(workspace):
     lock = dict(re.findall(r'name = "(.*)"\nversion = "(.*)"', (BENCH / "Cargo.lock").read_text()))
     versions = [f"RocksDB {lock['librocksdb-sys'].partition('+')[2]}", f"LMDB through heed {lock['heed']}"]
     versions += [f"{STORES[crate].name} {lock[crate]}" for crate in ("redb", "fjall", "surrealkv")]
-    text = f"{keys:,} keys of 16 B, values of 100 B, {workspace.seconds:g} s a run."
+    text = f"{keys:,} keys of 16 B, values of 100 B, {workspace.seconds:g} s per run."
     table, runs = Table(list(STORES.values()), text, versions), []
     for order in workspace.turns(list(STORES)):
         runs += [(STORES[store], run_once(workspace, store, keys)) for store in order]

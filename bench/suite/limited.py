@@ -39,7 +39,7 @@ FIGURES = [
 
 def measure(workspace):
     keys, seconds, directory = workspace.scaled(KEYS), 3 * workspace.seconds, workspace.fresh_directory()
-    table = new_table(workspace, SETUPS, f"{keys:,} sessions of about 500 B, {seconds:g} s a run.")
+    table = new_table(workspace, SETUPS, f"{keys:,} sessions of about 500 B, {seconds:g} s per run.")
     options = f"--keys {keys} --rounds {workspace.runs} --seconds {seconds} --warm {5 * seconds} --then-iops 3000"
     arguments = [sys.executable, BENCH / "pressure/compare.py", *options.split(), "--rest", workspace.scaled(120)]
     arguments += [f"{it.program}={shlex.quote(str(getattr(workspace.tools, it.program)))}" for it in SETUPS]

@@ -11,11 +11,11 @@ from .servers import ALL_EVERYSEC, IN_MEMORY, Server, new_table
 from .table import Figure
 
 KEYS, VALUE_BYTES = 1_000_000, 100
-HEAP = Figure("heap", "memory for a key, without the page cache", "B")
-CACHED = Figure("cached", "memory for a key, with the page cache", "B")
-DISK = Figure("disk", "disk space for a key", "B")
-KILLED = Figure("killed", "start after `kill -9`, until the first read", "ms")
-STOPPED = Figure("stopped", "start after a shutdown, until the first read", "ms")
+HEAP = Figure("heap", "memory per key, without the page cache", "B")
+CACHED = Figure("cached", "memory per key, with the page cache", "B")
+DISK = Figure("disk", "disk space per key", "B")
+KILLED = Figure("killed", "restart after `kill -9`, until the first read", "ms")
+STOPPED = Figure("stopped", "restart after a shutdown, until the first read", "ms")
 
 
 def measure(workspace):

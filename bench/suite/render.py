@@ -23,12 +23,12 @@ PICTURED = {
 LISTED = ["bullmq", "sidekiq", "memory", "get-zipf", "get-uniform", "restart", "failover-stalled", "power-defaults", "set-1"]
 # The parts in the plot, and their headings there.
 PLOTTED = {
-    "defaults": "All with their defaults: only Aryavarth syncs",
-    "synced": "All sync each write",
+    "defaults": "Default settings: only Aryavarth syncs",
+    "synced": "All servers sync every write",
     "types": "Data types, 50 clients, pipelines of 16: none syncs each write",
     "memory": "Memory and restart",
-    "cluster": "Three nodes beside etcd: all sync on a majority",
-    "embedded": "The library: only the rows “synced” sync",
+    "cluster": "Three nodes versus etcd: all sync on a majority",
+    "embedded": "Embedded library: only the “synced” rows sync",
 }
 
 
@@ -55,7 +55,7 @@ def origin(part):
     busy = f" **Other work used {machine['busy_percent']} % of the CPUs.**" * (machine["busy_percent"] > 10)
     return (
         f"Commit `{run['commit']}`, {run['date']}, medians of {run['runs']} runs. {machine['cores']} cores of {cpu}, "
-        f"{machine['memory_gb']} GB, {machine['file_system']} with {machine['syncs_per_second']:,} syncs a second.{busy}"
+        f"{machine['memory_gb']} GB, {machine['file_system']} with {machine['syncs_per_second']:,} syncs per second.{busy}"
     )
 
 
@@ -93,9 +93,9 @@ def swap(part):
 
     def times(name):
         many, one = (factor(ratio(part, part["rows"][key], name, "Redis 8.8").value) for key in ("set-50", "set-1"))
-        return f"{many} times the writes of a default Redis with 50 clients, and {one} times with one client"
+        return f"{many} times the write throughput of a default Redis with 50 clients, and {one} times with one client"
 
-    return paragraph(f"**With its default, Aryavarth does {times('Aryavarth')}.** With `everysec`, it does {times('Aryavarth, everysec')}.")
+    return paragraph(f"**With default settings, Aryavarth reaches {times('Aryavarth')}.** With `everysec`, it reaches {times('Aryavarth, everysec')}.")
 
 
 def opening(part):
@@ -105,12 +105,13 @@ def opening(part):
     cells = [[row["label"], *(amount(row, it) for it in columns), ratio_cell(ratio(part, row, columns[0]))] for row in listed]
     peer = columns[1]
     notes = (
-        f"The ratio is to the better peer; **bold** if we lose, and with ≈ if the runs overlap. If {peer} syncs each write, it loses "
+        "Each ratio compares Aryavarth with the better of the other two servers. **Bold** means that Aryavarth is worse, and ≈ "
+        f"that the results of the runs overlap. If {peer} syncs every write, it loses "
         f"{amount(rows['power-always'], peer)} in the power cut, and {amount(rows['failover-killed'], peer)} if its leader is killed. "
-        f"{part['setup']} Medians of {run['runs']} runs in turns on {run['machine']['cores']} cores; commit `{run['commit']}`, {run['date']}. "
-        f"[Methods, and more figures]({PAGE}#gains-and-losses), also beside Kvrocks, etcd and embedded stores."
+        f"{part['setup']} Results are medians of {run['runs']} interleaved runs on {run['machine']['cores']} cores; commit `{run['commit']}`, {run['date']}. "
+        f"See the [methodology and full results]({PAGE}#gains-and-losses), which also cover Kvrocks, etcd and embedded stores."
     )
-    return "\n\n".join([f"![Rows of the table below, as bars]({PICTURE})", grid(["", *columns, "ratio"], cells, 1), paragraph(notes)])
+    return "\n\n".join([f"![Bar charts of the results in the table below]({PICTURE})", grid(["", *columns, "ratio"], cells, 1), paragraph(notes)])
 
 
 def replaced(path, text, name, content):

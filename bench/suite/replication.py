@@ -22,12 +22,12 @@ KINDS = {
     Contestant("etcd 3.4", MAJORITY, INDEX): Etcd,
 }
 HEAP = Figure("heap", "memory of the largest node, without the page cache", "MB")
-GAP = Figure("gap", "longest time without a write when a leader is killed", "ms")
+GAP = Figure("gap", "longest write outage when a leader is killed", "ms")
 
 
 def beside_etcd(workspace):
     keys = workspace.scaled(KEYS)
-    text = f"{keys:,} keys of {KEY_BYTES} B, values of {VALUE_BYTES} B, {workspace.seconds:g} s a run."
+    text = f"{keys:,} keys of {KEY_BYTES} B, values of {VALUE_BYTES} B, {workspace.seconds:g} s per run."
     table = Table(list(KINDS), text, [f"etcd {tools.version(workspace.tools.etcd)}"])
     for order in workspace.turns(list(KINDS)):
         for contestant in order:
@@ -85,7 +85,7 @@ def rolling_restart(cluster, keys, pause):
         cluster.restart(node)
     report = cluster.finish(load)
     yield Figure("restart-p99", "rolling restart: p99", "ms"), report["p99_ms"]
-    yield Figure("restart-gap", "rolling restart: longest time without a write", "ms"), report["longest_gap_ms"]
+    yield Figure("restart-gap", "rolling restart: longest write outage", "ms"), report["longest_gap_ms"]
 
 
 def added_node(cluster, keys, pause):

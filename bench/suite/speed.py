@@ -7,7 +7,7 @@ from . import rows
 from .servers import ALL_EVERYSEC, ALL_SYNCED, KVROCKS, OURS, REDIS, VALKEY, Server, new_table, with_log
 from .table import Figure
 
-SHOWN = {"p99": ("p99", "ms"), "cpu": ("CPU time of the server", "µs")}
+SHOWN = {"p99": ("p99", "ms"), "cpu": ("server CPU time", "µs")}
 
 
 def defaults(workspace):
@@ -30,7 +30,7 @@ def more_types(workspace):
 
 def measure(workspace, setups, chosen):
     """Each run has new servers. They take turns in each row, so a change of the machine's speed affects all."""
-    text = f"{workspace.scaled(rows.KEYS):,} keys or elements, values of {rows.VALUE_BYTES} B, about {workspace.seconds:g} s a run."
+    text = f"{workspace.scaled(rows.KEYS):,} keys or elements, values of {rows.VALUE_BYTES} B, about {workspace.seconds:g} s per run."
     table, rates = new_table(workspace, setups, text), {}
     for order in workspace.turns(setups):
         with ExitStack() as stack:

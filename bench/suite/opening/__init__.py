@@ -26,7 +26,7 @@ def measure(workspace):
     seconds = LENGTH * workspace.seconds
     about = (
         f"{workspace.scaled(JOBS):,} jobs; {workspace.scaled(sessions.KEYS):,} sessions of about 500 B, with 50 clients and `everysec`; "
-        f"{seconds:g} s a run. Lost writes are acknowledged ones, of one client that sends up to {losses.RATE} a second."
+        f"{seconds:g} s per run. Lost writes count only acknowledged writes, from one client that sends up to {losses.RATE} per second."
     )
     table = new_table(workspace, SETUPS, about)
     for section in (queues, sessions.measure, losses.failovers, losses.power_cuts, single_writer):
@@ -39,7 +39,7 @@ def measure(workspace):
 def queues(workspace, setups, _seconds):
     for order in workspace.turns(setups):
         for name, program in jobs.QUEUES.items():
-            figure = Figure(name.lower(), f"{name}: jobs added and done; all sync each write")
+            figure = Figure(name.lower(), f"{name}: jobs enqueued and completed; all sync each write")
             for setup in order:
                 added, done, *_ = jobs.run(workspace, with_log(setup, "always"), program, JOBS)
                 yield figure, setup, 1 / (1 / added + 1 / done)

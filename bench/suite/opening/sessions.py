@@ -12,7 +12,7 @@ from ..table import Figure
 
 KEYS, LIMIT_MB = 3_000_000, 256
 MEMORY = Figure("memory", "sessions: memory", "MB")
-RESTART = Figure("restart", "sessions: start after `kill -9`", "s")
+RESTART = Figure("restart", "sessions: restart after `kill -9`", "s")
 # The keys are works of the generator. Reads come first, so that they do not pay for the background work of writes.
 RATES = [
     Figure("get-zipf", "sessions: `GET` in that memory, Zipf"),

@@ -168,5 +168,5 @@ class Subject:
         start = time.monotonic()
         self.server.start(TIMEOUT)
         self.await_index()
-        yield Figure("restart", "start after `kill -9`, until a search finds all documents", "s"), time.monotonic() - start
+        yield Figure("restart", "restart after `kill -9`, until a search finds all documents", "s"), time.monotonic() - start
         compare("before and after the restart", before, {query.key: self.answer(query) for query in QUERIES})
