@@ -1,4 +1,4 @@
-# The builds that steps share. Each happens once in a run, so a later step does not wait for Cargo's lock.
+# Builds shared by several steps. Each runs only once per CI run, so that later steps do not wait for Cargo's lock.
 
 # once NAME COMMAND…: runs the command, unless it has succeeded in this run.
 once() {
@@ -9,17 +9,17 @@ unless_done() {
     [[ -e $SHARED/$1.done ]] || { "${@:2}" && touch "$SHARED/$1.done"; }
 }
 
-# The programs in $PROGRAMS. With these options, Cargo compiles the same libraries as for the tests.
+# Builds the binaries in $PROGRAMS, with options that let Cargo reuse the same libraries for the tests.
 build_programs() {
     once programs cargo build --profile test --workspace --bins --examples
 }
 
-# The programs in $TARGET/release.
+# Builds optimised binaries in $TARGET/release.
 build_optimised() {
     once optimised cargo build --release --workspace --bins --examples
 }
 
-# In a directory of its own, as other builds lock theirs for minutes.
+# Runs xtask with a separate target directory, because other builds lock theirs for minutes.
 xtask() {
     CARGO_TARGET_DIR=$TARGET/xtask cargo xtask "$@"
 }

@@ -5,7 +5,7 @@ need_containers() {
     need_programs busybox:busybox-static crun ip:iproute2 python3
 }
 
-# The container image, from the programs that the tests have built.
+# Builds the container image from the test binaries, and tests it.
 image() {
     need_containers
     build_programs
@@ -13,14 +13,14 @@ image() {
     deploy/test-image "$SCRATCH/image"
 }
 
-# The alerts fire and the dashboard has data, with a real Prometheus.
+# Checks against a real Prometheus that the alerts fire and the dashboard shows data.
 monitoring() {
     need_programs prometheus promtool:prometheus pkill:procps python3
     build_programs
     deploy/monitoring/test "$PROGRAMS"
 }
 
-# Each page of the console works in a real browser.
+# Tests every page of the console in a real browser.
 console() {
     command -v chromium >/dev/null || need_debian chromium fonts-dejavu-core
     need_pip playwright playwright==1.66.1
@@ -33,7 +33,7 @@ need_s3() {
     PATH=$PATH:$TOOLS/seaweedfs/bin
 }
 
-# The Helm chart is installed, upgraded and scaled on a real Kubernetes of one node.
+# Installs, upgrades and scales the Helm chart on a real single-node Kubernetes cluster.
 chart() {
     need_namespaces
     [[ -d /sys/fs/cgroup/memory ]] || cannot_run "the node needs control groups of version 1"
@@ -47,7 +47,7 @@ chart() {
         deploy/chart/test "$PROGRAMS"
 }
 
-# A server writes backups to an S3-compatible store that fails at times, and they are restored.
+# Tests backup and restore against an S3-compatible store that fails intermittently.
 backups() {
     need_programs python3
     need_s3

@@ -1,6 +1,6 @@
 # Installs what steps need. Each function returns when its tool is usable, or else ends the step with `cannot_run`.
 
-# Everything that is not a Debian package. It stays for the next run.
+# Tools that are not Debian packages are installed here, and reused by later runs.
 TOOLS=$TARGET/tools
 
 # exclusively LOCK COMMAND…: runs the command while no other step holds the lock.
@@ -8,7 +8,7 @@ exclusively() {
     { flock 9 && "${@:2}" 9>&-; } 9>"$SHARED/$1.lock"
 }
 
-# Shows an installation, and repeats it, as a registry can fail for a moment.
+# Prints and runs an installation command, with retries because registries can fail temporarily.
 try_install() {
     local pause
     for pause in 0 5 20; do
@@ -102,7 +102,7 @@ need_namespaces() {
         cannot_run "this user may not create network namespaces and mounts"
 }
 
-# Exports the directories with the programs of the real servers. A variable that is set already stays.
+# Exports the directories that contain the reference servers' binaries. Variables that are already set are left unchanged.
 need_redis_releases() {
     if [[ -z ${REDIS_7_0:-} ]]; then
         need_debian redis-server
@@ -126,7 +126,7 @@ need_version() {
     [[ $("$1" --version) == *" v=$2."* ]] || cannot_run "$1 is not of version $2"
 }
 
-# It is then in tests/applications/target/node/node_modules.
+# Installs BullMQ into tests/applications/target/node/node_modules.
 need_bullmq() {
     need_programs python3 node:nodejs npm
     try_install tests/applications/run --install bullmq || cannot_run "BullMQ cannot be installed"
@@ -137,7 +137,8 @@ need_sidekiq() {
     need_debian ruby ruby-sidekiq ruby-redis-namespace
 }
 
-# Debian 12 lacks the gem redis-client. That of Debian 13 is pure Ruby, and is unpacked without a change of the system.
+# Debian 12 does not package the redis-client gem. The Debian 13 package is pure Ruby, so it can be unpacked without modifying the
+# system.
 need_redis_client_gem() {
     ! ruby -e "gem 'redis-client'" 2>/dev/null || return 0
     install_once redis-client unpack_debian "$TOOLS/redis-client" trixie ruby-redis-client

@@ -1,15 +1,15 @@
 # Steps with real Redis servers, and with applications that were written for Redis.
 
-# Random commands of all types get the replies of a real Redis 7.0.
+# Checks that random commands for all data types get the same replies as from Redis 7.0.
 comparison() {
     need_programs python3
     need_redis_releases
     build_programs
-    # Always the same sequences, as many as fit into a minute.
+    # Start from a fixed seed, and run as many sequences as fit into a minute.
     PATH=$REDIS_7_0:$PATH crates/server/server/tests/redis/compare.py --server "$PROGRAMS/aryavarth-server" --first 1 --minutes 1
 }
 
-# The list behind docs/compatibility.md has the commands of the real servers.
+# Checks that the command list used for docs/compatibility.md matches the real servers.
 peer_commands() {
     need_programs python3
     need_redis_releases
@@ -22,7 +22,7 @@ run_lifecycle() {
     "$PROGRAMS/aryavarth-lifecycle" "$@"
 }
 
-# A number of seeds instead of a time, so that a faster machine runs the same scripts.
+# Runs a fixed number of seeds rather than for a fixed time, so that every machine runs the same scripts.
 lifecycle() {
     run_lifecycle --setting topology=single --seeds 0..16 --length 6 --jobs 2
     run_lifecycle --setting topology=replicated --seeds 16..20 --length 4 --jobs 2
@@ -61,7 +61,7 @@ procedures_with_fresh_seeds() {
     run_lifecycle --procedures --jobs 8 --programs "$TARGET/release" --minutes 30 --length 6
 }
 
-# The panic fires once, so a harness that repeats the run would pass.
+# Checks that the harness reports an injected panic. The panic fires only once, so a harness that retries would miss it.
 planted_panics() {
     local topology
     for topology in single replicated; do
@@ -100,7 +100,7 @@ lifecycle_with_modules() {
     without_privileges REDIS_MODULES="$MODULES/redisbloom.so:$MODULES/rejson.so" "$TARGET/release/aryavarth-lifecycle" --seeds 0..24 --jobs 2
 }
 
-# Random searches and aggregations get the results of Redis, or differ for a listed reason.
+# Checks that random searches and aggregations return the same results as Redis, except for documented differences.
 search_comparison() {
     need_programs python3
     need_redis_modules
@@ -129,14 +129,14 @@ run_applications() {
     tests/applications/run --program "$PROGRAMS/aryavarth-server" "$@"
 }
 
-# The most used job queues, sessions and clients of each language.
+# Tests the most popular job queues, session stores and clients of each language.
 applications() {
     need_languages
     run_applications celery bullmq sidekiq rq django-sessions express-session phpredis ioredis redis-py-streams \
         socketio-redis-adapter
 }
 
-# Jobs move from the AOF volume of a Redis to this server and back. The full tier has the other pairs.
+# Migrates job queues from a Redis AOF volume to Aryavarth and back. The full tier covers the other combinations.
 moving() {
     need_python
     need_sidekiq
@@ -184,7 +184,7 @@ applications_through_sentinel() {
     run_applications --sentinel
 }
 
-# The tests that come with a package pass here if they pass on Redis.
+# Runs a package's own test suite. Every test that passes on Redis must also pass on Aryavarth.
 run_package_tests() {
     need_python
     need_namespaces
@@ -214,7 +214,7 @@ walrus_tests() {
     run_package_tests walrus
 }
 
-# The guide for pytest-redis and redis-memory-server.
+# Tests the guide for pytest-redis and redis-memory-server.
 test_fixtures() {
     need_python
     need_programs node:nodejs npm

@@ -5,7 +5,7 @@ under_pressure() {
     need_programs python3
     [[ $(id -u) == 0 && -w /sys/fs/cgroup ]] || cannot_run "this user may not create control groups"
     build_optimised
-    # The temporary directory may be in memory.
+    # Keep the data in $TARGET, because the temporary directory may be backed by memory.
     bench/pressure/soak.py "$1" "$TARGET/release" --dir "$TARGET" --out "$LOGS/$1" "${@:2}"
 }
 

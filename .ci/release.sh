@@ -1,6 +1,6 @@
 # Steps that check what is published, and how. docs/releasing.md describes a release.
 
-# Builds target/artifacts, and runs each artifact where there is no Rust.
+# Builds target/artifacts, and runs each artifact on a system without a Rust toolchain.
 release() {
     need_containers
     need_programs mmdebstrap strip:binutils
@@ -15,7 +15,7 @@ minimal_debian() {
     mkdir "$1" && mmdebstrap --variant=apt --include=redis-server bookworm "$1/system.tar" http://deb.debian.org/debian
 }
 
-# The library builds from the files that crates.io would get.
+# Checks that the library builds from the files that would be published to crates.io.
 library_package() {
     cargo package --package aryavarth --locked --allow-dirty --features lz4,zstd --target-dir "$TARGET/library"
 }

@@ -16,7 +16,7 @@ formatting() {
     cargo fmt --manifest-path "$GENERATE" --check
 }
 
-# The committed code of the messages between nodes is what peer.proto gives.
+# Checks that the committed protobuf code is up to date with peer.proto.
 generated_code() {
     local generated=aryavarth.peer.v1.rs
     mkdir "$SCRATCH/proto"
@@ -27,7 +27,7 @@ generated_code() {
 
 lints() {
     need_component clippy clippy
-    # In a directory of its own, as Cargo locks it.
+    # Use a separate target directory, because Cargo locks it.
     cargo clippy --workspace --all-targets --target-dir "$TARGET/lints" -- -D warnings
     # The tests switch on the features of the simulation for the whole workspace, so the programs that users build need their own check.
     cargo clippy --package aryavarth-server --package aryavarth-cli --target-dir "$TARGET/lints" -- -D warnings
@@ -37,7 +37,7 @@ library_documentation() {
     RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --keep-going --target-dir "$TARGET/lints"
 }
 
-# The documentation builds as a book, and each link in it has its page and its heading.
+# Builds the documentation as a book, and checks that every link points to an existing page and heading.
 book() {
     need_programs python3
     need_conda mdbook mdbook=0.5

@@ -7,11 +7,11 @@ tests() {
     cargo test --workspace --no-fail-fast
 }
 
-# The commands of the README and of the first guide, with the programs that the tests have built.
+# Runs the commands in the README and the first guide against the test binaries.
 first_commands() {
     need_programs python3 ip:iproute2
     build_programs
-    # With a network of their own if possible, as they use the port of Redis.
+    # Use a separate network namespace if possible, because the examples listen on the default Redis port.
     local page isolated=(unshare --net --map-root-user sh -c 'ip link set lo up && exec "$@"' --)
     "${isolated[@]}" true 2>/dev/null || isolated=()
     ! "${isolated[@]}" bash -c ': </dev/tcp/127.0.0.1/6379' 2>/dev/null || cannot_run "another server has port 6379"
@@ -28,7 +28,7 @@ search_by_meaning() {
     docs/tools/try-commands --examples "$PROGRAMS" docs/search-by-meaning.md
 }
 
-# Runs tests and refuses if there were none, as when a filter no longer matches.
+# Runs tests, and fails if none ran, for example because a filter no longer matches.
 must_test() {
     local output
     output=$(mktemp "$SCRATCH/tests.XXXXXX")
@@ -48,13 +48,13 @@ run_built() {
     (cd "$crate" && "$program" "$@")
 }
 
-# marked_tests REASON [OPTION…]: runs all tests that are ignored for a reason that begins so. Cargo gets the options.
+# marked_tests REASON [OPTION…]: runs all ignored tests whose reason starts with REASON. The options are passed to Cargo.
 marked_tests() {
     local reason=$1 names passed
     shift
     mapfile -t names < <(xtask list-ignored "$reason")
     [[ ${#names[@]} -gt 0 ]] || fail "no test is marked \"$reason\""
-    # These tests compute, or keep clusters under load.
+    # Limit the parallelism, because these tests are CPU-bound or keep clusters under load.
     RUST_TEST_THREADS=${RUST_TEST_THREADS:-$(($(nproc) + 1))} \
         cargo test --workspace "${@:---tests}" --no-fail-fast -- --ignored "${names[@]}" 2>&1 | tee "$SCRATCH/marked"
     passed=$(awk '/^test result: ok/ {sum += $4} END {print sum}' "$SCRATCH/marked")
@@ -77,7 +77,8 @@ counted_memory() {
     marked_tests 'needs an optimised build' --release --test memory
 }
 
-# They create network namespaces, control groups and mounts, give files to other users, and delay syncs with strace.
+# Runs the tests that need root to create network namespaces, control groups and mounts, change file owners, or delay syncs with
+# strace.
 root_tests() {
     need_namespaces
     need_programs ip:iproute2 strace
@@ -96,7 +97,7 @@ hundred_nodes() {
     "$TARGET/release/aryavarth-sim" --seed 1 --nodes 100
 }
 
-# Goals for time and memory. The machine can only add to a delay, so the best of three runs counts.
+# Checks the time and memory goals. Noise can only make a run slower, so the best of three runs counts.
 goals() {
     must_test run_built crates/engine aryavarth --ignored bytes_of_resident_memory
     build_optimised
@@ -131,7 +132,7 @@ exhaustive_crashes() {
     ARYAVARTH_EXHAUSTIVE=1 must_test run_built crates/tools/cli command_line survives_kill_9
 }
 
-# Only tests without threads, on the simulated disk: their result does not depend on time.
+# Runs only single-threaded tests on the simulated disk, whose results do not depend on timing.
 exhaustive_corruption() {
     ARYAVARTH_EXHAUSTIVE=1 must_test run_built crates/engine simulated corruption::
     ARYAVARTH_EXHAUSTIVE=1 must_test run_built crates/engine simulated replicated::
@@ -139,7 +140,7 @@ exhaustive_corruption() {
 }
 
 exhaustive_ordered() {
-    # The same promises for an ordered keyspace. Keys of KVS1 always come into the default one.
+    # Check the same guarantees for an ordered keyspace. KVS1 is skipped because its keys always go into the default keyspace.
     ARYAVARTH_KEYSPACE=ordered must_test run_built crates/engine simulated crash:: --skip kvs1
     ARYAVARTH_KEYSPACE=ordered must_test run_built crates/engine simulated --ignored crash::writes_ crash::blind_writes_
     ARYAVARTH_KEYSPACE=ordered must_test run_built crates/engine simulated corruption::
@@ -147,17 +148,17 @@ exhaustive_ordered() {
 }
 
 exhaustive_compressed() {
-    # The same promises when compaction compresses values.
+    # Check the same guarantees when compaction compresses values.
     ARYAVARTH_COMPRESSION=always must_test run_built crates/engine simulated crash:: --include-ignored --skip writes_
     ARYAVARTH_COMPRESSION=always must_test run_built crates/engine simulated faults:: --include-ignored
 }
 
 exhaustive_faults() {
-    # Crashes of the server at every call; the step "tests" has tried only some of the calls.
+    # Crash the server at every disk call. The "tests" step covers only a sample of the calls.
     ARYAVARTH_EXHAUSTIVE=1 must_test run_built crates/server/server faults crash:: divided:: scripts::
 }
 
-# Whole nodes under seeds. A failing one prints the command that replays it.
+# Simulates complete nodes with a range of seeds. A failing seed prints the command that replays it.
 simulation() {
     build_programs
     # The tests run seed 0. 64 is CLEAN_SEEDS in tests/sim/tests/simulation.rs.
@@ -169,13 +170,13 @@ simulation() {
     SEEDS=10000 must_test run_built crates/cluster/raft aryavarth_raft no_seed_breaks_a_guarantee
 }
 
-# Coverage-guided. Without a sanitizer, a stable compiler is enough.
+# Runs the coverage-guided fuzzers. They use no sanitizer, so a stable compiler is sufficient.
 fuzzing() {
     need_programs c++:g++
     need_cargo_program cargo-fuzz 0.13.2
     export RUSTC_BOOTSTRAP=1
     local target targets options=(--fuzz-dir tests/fuzz --sanitizer none --debug-assertions --codegen-units 16 --target-dir "$TARGET/fuzz")
-    # The versions of the workspace, instead of the newest ones.
+    # Use the workspace's dependency versions rather than the newest ones.
     cp Cargo.lock tests/fuzz/Cargo.lock
     targets=$(cargo fuzz list --fuzz-dir tests/fuzz)
     [[ -n $targets ]] || fail "there is no fuzz target"
@@ -183,13 +184,13 @@ fuzzing() {
     for target in $targets; do
         mkdir -p "tests/fuzz/corpus/$target"
         [[ ! -d tests/fuzz/seeds/$target ]] || cp "tests/fuzz/seeds/$target"/* "tests/fuzz/corpus/$target"
-        # Of any length from the start: there is no time to come to long inputs step by step.
+        # Allow long inputs immediately, because the run is too short to grow them gradually.
         cargo fuzz run "${options[@]}" "$target" -- -max_total_time="${FUZZ_SECONDS:-30}" -len_control=0 -max_len=1000 \
             -dict=tests/fuzz/numbers.dict -timeout=120 -print_final_stats=1
     done
 }
 
-# A number of commands instead of a time, so that a faster machine sends the same ones.
+# Sends a fixed number of commands rather than running for a fixed time, so that every machine sends the same ones.
 fuzzed_servers() {
     need_programs python3
     build_programs

@@ -11,7 +11,7 @@ case "$0" in
 *-sentinel/*) exec redis-sentinel ;;
 esac
 
-# With a command, only the variables that protect the server count.
+# If an explicit command is given, only the environment variables that protect the server apply.
 export ARYAVARTH_IMAGE_VARIABLES="${ARYAVARTH_IMAGE_VARIABLES:-protections}"
 case "${0##*/}:$*" in
 run.sh:* | *: | *:redis-server | *:valkey-server)
@@ -33,12 +33,12 @@ log() {
 # The shell's `test -w` does not know of read-only file systems.
 can_write='probe=$(mktemp "$ARYAVARTH_DIR/.probe.XXXXXX" 2>/dev/null) && rm "$probe"'
 
-# The data is in the working directory, or where the images of Bitnami have it.
+# The data directory is the working directory, or the location used by the Bitnami images.
 if [ -z "$ARYAVARTH_DIR" ]; then
     ARYAVARTH_DIR=.
     named=${REDIS_DATA_DIR:-$VALKEY_DATA_DIR} file=${REDIS_DATA_DIR_FILE:-$VALKEY_DATA_DIR_FILE}
     [ -n "$named" ] || [ -z "$file" ] || named=$(cat "$file")
-    # A directory that does not exist may be one of the host, and would be lost with the container.
+    # Ignore a directory that does not exist. It may be a host path, and data written there would be lost with the container.
     if [ "$ARYAVARTH_IMAGE_VARIABLES" = all ] && [ -d "$named" ]; then
         ARYAVARTH_DIR=$named
     elif [ -d /bitnami ]; then
@@ -49,7 +49,8 @@ if [ -z "$ARYAVARTH_DIR" ]; then
     export ARYAVARTH_DIR
 fi
 
-# Root gives the data to the user redis, and becomes it, unless it lacks the capabilities or the user cannot write there.
+# When running as root, make the redis user the owner of the data and switch to it, unless capabilities are missing or that user
+# cannot write there.
 if [ "$(id -u)" = 0 ] && su -s /bin/sh redis -c true 2>/dev/null; then
     find "$ARYAVARTH_DIR" ! -user redis -exec chown -h redis:redis {} + 2>/dev/null || true
     if su -m -s /bin/sh redis -c "$can_write"; then
@@ -58,7 +59,7 @@ if [ "$(id -u)" = 0 ] && su -s /bin/sh redis -c true 2>/dev/null; then
     log "the user redis cannot write to $ARYAVARTH_DIR: the server runs as root"
 fi
 
-# A server that keeps nothing finds a place for its values by itself, and must see the RDB file in its directory.
+# A server without persistence chooses its own location for values, and must still see the RDB file in its directory.
 keeps_nothing() {
     words=$(printf '<%s>' "$@")
     case "$words" in *'<--appendonly><no>'* | *'<--appendonly no>'*) ;; *) return 1 ;; esac
@@ -70,14 +71,14 @@ if ! keeps_nothing "$@" && ! eval "$can_write"; then
         if mkdir -p "$directory/redis" 2>/dev/null; then
             log "$ARYAVARTH_DIR cannot be written: the data is in $directory, and is lost when the container ends"
             ARYAVARTH_DIR=$directory/redis
-            # There may be little space.
+            # Use small segments, because the fallback directory may have little space.
             export ARYAVARTH_SEGMENT_SIZE="${ARYAVARTH_SEGMENT_SIZE:-4mb}"
             break
         fi
     done
 fi
 
-# New files are only for the user, unless the image is started with another mask.
+# Make new files private to the user, unless the container was started with a custom umask.
 [ "$(umask)" != 0022 ] || umask 0077
 
 exec "$@"

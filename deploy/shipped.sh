@@ -1,4 +1,4 @@
-# What `release`, `archive`, `debian-package` and `image` share. They read it with `source`.
+# Helpers sourced by `release`, `archive`, `debian-package` and `image`.
 # shellcheck shell=bash disable=SC2034
 
 deploy=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
@@ -12,7 +12,7 @@ fail() {
     exit 1
 }
 
-# Prints the first comment of the script, and ends it.
+# Prints the script's header comment and exits.
 usage() {
     sed -n '2,/^[^#]/s/^# \{0,1\}//p' "$0" >&2
     exit 2

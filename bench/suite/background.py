@@ -1,4 +1,4 @@
-"""The part that measures the p99 of `GET` beside compaction, checkpoints and eviction. It has no peer."""
+"""Measures the p99 latency of `GET` during compaction, checkpoints and eviction, for Aryavarth only."""
 
 import contextlib
 import itertools
@@ -11,7 +11,7 @@ from .servers import OURS, Server, new_table, with_log
 from .table import Figure
 
 SIZE, REQUESTS = 1024, 1_000_000
-# 20 MB/s. A writer without a pace would take the CPU from the reader.
+# Limits the writer to 20 MB/s, because an unthrottled writer would starve the reader of CPU.
 WRITES, PAUSE = 200, 0.01
 SETUP = with_log(OURS, "everysec")
 

@@ -25,7 +25,7 @@ def panel(part, row, title, left, top):
 
 
 def draw(part, titles):
-    """`titles` has the keys of the rows."""
+    """Draws one panel per entry of `titles`, which maps row keys to panel titles."""
     height, marks = HEADING + LINE * len(part["contestants"]), ['<rect width="100%" height="100%" fill="white"/>']
     for place, (key, title) in enumerate(titles.items()):
         marks += panel(part, part["rows"][key], title, MARGIN + place % COLUMNS * WIDTH, MARGIN + place // COLUMNS * height)

@@ -42,7 +42,7 @@ def size_of(row, key):
 
 
 def keys_of(row, count, rng):
-    """The key of each request, and whether it counts."""
+    """Generates the key of each request, and whether the request counts towards the hit ratio."""
     skew = float(row[5:]) if row.startswith("zipf") else 0.99
     sums = list(itertools.accumulate(1 / rank**skew for rank in range(1, KEYS + 1)))
     for number, key in enumerate(rng.choices(range(KEYS), cum_weights=sums, k=count)):

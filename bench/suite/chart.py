@@ -13,7 +13,7 @@ LOWEST, HIGHEST = 0.07, 30
 
 
 def x(value):
-    """Values beyond the axis are at its ends."""
+    """Returns the x coordinate of a ratio, clamped to the axis."""
     share = math.log(min(max(value, LOWEST), HIGHEST) / LOWEST) / math.log(HIGHEST / LOWEST)
     return round(LEFT + AXIS * share, 1)
 

@@ -1,4 +1,4 @@
-"""Three nodes of ours or of etcd on this machine, and `aryavarth-cluster-bench` as the client of both."""
+"""Runs local three-node Aryavarth or etcd clusters, with `aryavarth-cluster-bench` as the client."""
 
 import json
 import shutil
@@ -20,7 +20,7 @@ class Row(NamedTuple):
     figure: Figure
     work: str
     clients: int
-    # To each node, for all clients together. With `None`, each client has its own.
+    # Number of connections per node, shared by all clients. With `None`, each client has its own.
     connections: object = None
 
 
@@ -41,7 +41,7 @@ class Node:
 
 
 class Cluster:
-    """Use it with `with`. A subclass has `begin`, `leader`, and `protocol` for the client."""
+    """A context manager that runs a cluster. Subclasses define `begin`, `leader`, and the client's `protocol`."""
 
     def __init__(self, workspace):
         self.workspace, self.directory, self.nodes = workspace, workspace.fresh_directory(), []
@@ -84,7 +84,7 @@ class Cluster:
         return self.workspace.start_client([self.workspace.tools.cluster_client, *words], stdin=subprocess.PIPE)
 
     def finish(self, load, allowed_errors=0):
-        """The report of the client."""
+        """Waits for the load generator and returns its report."""
         report = json.loads(self.workspace.output_of(load, timeout=700))
         if report["errors"] > allowed_errors or report["missing"]:
             fail(f"{report['errors']} errors, {report['missing']} missing keys: {report['first_error']}")
@@ -165,7 +165,7 @@ class Sharded(Cluster):
             return json.loads(client.call("CLUSTER", "STATUS", "GROUPS"))
 
     def is_stable(self):
-        """No replica moves, all nodes are reachable, and each shard has its leader and all its replicas."""
+        """Returns whether no replica is moving, all nodes are reachable, and every shard has a leader and all its replicas."""
         status, count = self.status(), len(self.nodes)
         data = [shard for shard in status["shards"] if shard["slots"] is not None]
         held = [sum(node["id"] in shard["voters"] for shard in status["shards"]) for node in status["nodes"]]

@@ -14,7 +14,7 @@ class Connection(resp.Connection):
         super().__init__(("127.0.0.1", port), timeout)
 
     def call(self, *words):
-        """The text of the reply, also of an error."""
+        """Sends a command, and returns its reply or error as text."""
         try:
             return str(self.ask(*words))
         except resp.ErrorReply as error:
@@ -23,7 +23,7 @@ class Connection(resp.Connection):
             return fail(str(error))
 
     def send_all(self, commands):
-        """Sends them in chunks. The server executes one chunk while the next one is sent."""
+        """Sends commands in chunks, so that the server executes one chunk while the next is being sent."""
         chunk, waiting = [], 0
         for command in commands:
             chunk.append(request(*command))

@@ -1,4 +1,4 @@
-"""The part that measures the library beside other embedded stores. `aryavarth-bench` does the work."""
+"""Compares the library with other embedded stores by running `aryavarth-bench`."""
 
 import json
 import os
@@ -12,7 +12,7 @@ KEYS = 1_000_000
 LOGGED = "logs each write, does not sync"
 INDEX = "index in memory, values in the page cache"
 CACHE = "a cache of 256 MiB, and the page cache"
-# By their names in `aryavarth-bench`. The durability is that of the rows that do not sync.
+# The stores, keyed by their names in `aryavarth-bench`. The durability text describes the rows that do not sync.
 STORES = {
     "aryavarth": Contestant("Aryavarth", LOGGED, INDEX),
     "aryavarth-ordered": Contestant("Aryavarth, ordered", LOGGED, INDEX),
@@ -61,7 +61,7 @@ def measure(workspace):
 
 
 def run_once(workspace, store, keys):
-    """The figures of each row."""
+    """Benchmarks one store and returns the measurements for each row."""
     directory = workspace.fresh_directory()
     rows = ",".join({row for row, *_ in FIGURES.values() if store in WITH_TRANSACTIONS or not row.startswith("transaction")})
     options = f"--rows {rows} --stores {store} --keys {keys} --runs 1 --seconds {workspace.seconds} --limit 5 --settle 6"

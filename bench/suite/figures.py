@@ -7,7 +7,7 @@ from .table import WRITES
 
 
 class Ratio(NamedTuple):
-    """Above 1, we are better. `low` and `high` compare the extreme runs."""
+    """A ratio in which values above 1 favor Aryavarth. `low` and `high` compare the extreme runs."""
 
     value: float
     low: float
@@ -23,7 +23,7 @@ def names(part, ours):
 
 
 def ratio(part, row, name, peer=None):
-    """To `peer`, or else to the best peer of the row. `None` if a figure is missing or 0."""
+    """Returns the ratio to `peer`, or to the row's best peer by default. Returns `None` if a measurement is missing or 0."""
     candidates = [row["runs"][it] for it in ([peer] if peer else names(part, ours=False)) if it in row["runs"]]
     own = row["runs"].get(name)
     if not own or not candidates:
@@ -36,7 +36,7 @@ def ratio(part, row, name, peer=None):
 
 
 def rounded(value):
-    """Three significant digits, or fewer below 1."""
+    """Formats a value with three significant digits, or fewer if it is below 1."""
     value = float(f"{value:.3g}")
     return f"{value:,.{0 if value >= 100 else 1 if value >= 10 else 2}f}"
 

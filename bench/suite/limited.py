@@ -48,7 +48,7 @@ def measure(workspace):
         if process.wait():
             fail("pressure/compare.py has failed; the reason is above")
     finally:
-        # After this signal, it removes its control groups.
+        # SIGINT lets compare.py remove its control groups before it exits.
         process.stop(signal.SIGINT)
     results = json.loads((directory / "runs").read_text())
     for row, name, *shown in FIGURES:

@@ -13,7 +13,7 @@ TICKS = os.sysconf("SC_CLK_TCK")
 
 
 def describe(directory):
-    """Takes two seconds, in which this run does nothing else."""
+    """Describes the machine. This takes two seconds, during which the benchmark is otherwise idle."""
     os.sync()
     model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
     return {
@@ -42,7 +42,7 @@ def busy_percent():
 
 
 def syncs_per_second(directory):
-    """Of appends of 4 KiB."""
+    """Measures how many 4 KiB appends can be synced per second."""
     path, count, start = directory / "syncs", 0, time.monotonic()
     with open(path, "wb", buffering=0) as file:
         while (seconds := time.monotonic() - start) < 1:
@@ -54,29 +54,29 @@ def syncs_per_second(directory):
 
 
 def cpu_seconds(process):
-    """Of all threads, and of the children that have ended."""
+    """Returns the CPU time of all threads of a process and of its exited children."""
     fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()
     return sum(map(int, fields[11:15])) / TICKS
 
 
 def exact_cpu_seconds(process):
-    """Of all threads, without children, to the nanosecond."""
+    """Returns the CPU time of all threads of a process with nanosecond resolution, excluding children."""
     # Linux's number for the CPU clock of a process.
     return time.clock_gettime((~process.pid << 3) | 2)
 
 
 def written_bytes(process):
-    """For the disk. Linux counts a whole folio each time that it becomes dirty."""
+    """Returns the bytes that a process has written to disk. Linux counts a whole folio each time it becomes dirty."""
     return field(f"/proc/{process.pid}/io", "write_bytes")
 
 
 def anonymous_bytes(process):
-    """The memory that the kernel cannot take back."""
+    """Returns the anonymous resident memory of a process, which the kernel cannot reclaim."""
     return field(f"/proc/{process.pid}/status", "RssAnon") * 1024
 
 
 def cached_bytes(directory):
-    """The part of the files that is in the page cache."""
+    """Returns how many bytes of the directory's files are in the page cache."""
     files = [path for path in directory.rglob("*") if path.is_file()]
     # It fails for a file that compaction has just removed, and still prints the others.
     sizes = subprocess.run(["fincore", "--bytes", "--noheadings", "--output=RES", *files], capture_output=True)

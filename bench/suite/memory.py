@@ -38,7 +38,7 @@ def figures(server, generator, keys):
 
     empty = machine.anonymous_bytes(server.process)
     send("fill-strings", keys)
-    # Each server has then synced the last write.
+    # Wait until every server has synced the last write.
     time.sleep(1.5)
     server.await_rest(10)
     heap = machine.anonymous_bytes(server.process) - empty

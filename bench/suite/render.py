@@ -33,7 +33,7 @@ PLOTTED = {
 
 
 def grid(header, rows, left):
-    """The first `left` columns are text."""
+    """Formats a Markdown table whose first `left` columns are left-aligned."""
     rule = "|" + "---|" * left + "--:|" * (len(header) - left)
     return "\n".join(["| " + " | ".join(header) + " |", rule, *("| " + " | ".join(row) + " |" for row in rows)])
 
@@ -60,7 +60,7 @@ def origin(part):
 
 
 def figures(part, compared=(None,)):
-    """With a ratio to each peer in `compared`, where `None` is the best one of the row."""
+    """Formats the results with a ratio for each peer in `compared`, where `None` stands for the row's best peer."""
     everyone = [it["name"] for it in part["contestants"]]
     peers = names(part, ours=False)
     ours = names(part, ours=True) if peers else []
@@ -89,7 +89,7 @@ def table(part):
 
 
 def swap(part):
-    """The sentence for a reader who replaces a default Redis."""
+    """Returns the summary for readers who are replacing a Redis that has default settings."""
 
     def times(name):
         many, one = (factor(ratio(part, part["rows"][key], name, "Redis 8.8").value) for key in ("set-50", "set-1"))

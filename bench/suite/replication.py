@@ -44,7 +44,7 @@ def beside_etcd(workspace):
 
 
 def gap_without_leader(cluster, keys):
-    """With one client, so that the writes to another shard do not hide the gap."""
+    """Measures the write outage after a leader is killed. Uses one client, so that writes to other shards do not hide it."""
     leader, nodes = cluster.leader(), cluster.endpoints(survives_leader=True)
     load = cluster.start_load("put", keys, clients=1, nodes=nodes, timeline=100, timeout=500)
     time.sleep(2)

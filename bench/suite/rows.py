@@ -9,7 +9,7 @@ KEYS = 100_000
 ELEMENT = b"element:%012d"
 SCRIPT = b"local old = redis.call('GET', KEYS[1]) redis.call('SET', KEYS[1], ARGV[1]) return old"
 VALUE_BYTES = 64
-# It changes, because Kvrocks writes nothing if a field already has the value.
+# The value is random, because Kvrocks skips the write if a field already has the same value.
 VALUE = "__rand_int__".rjust(VALUE_BYTES, "x")
 
 
@@ -64,7 +64,7 @@ class Row:
     key: str
     label: str
     command: str
-    # Is written once to each server, before the first row that needs it.
+    # The data set, which is written once to each server before the first row that needs it.
     data: Optional[Callable] = None
     # The size of `data`, and the range of __rand_int__.
     elements: int = KEYS
@@ -88,7 +88,7 @@ XADD = ("xadd", f"XADD stream * field {VALUE}")
 
 
 def row(key, command, data=None, detail="", **options):
-    """Its label is the name of the command, and `detail`."""
+    """Creates a row labelled with the command name followed by `detail`."""
     return Row(key, f"`{command.split()[0]}`{detail}", command, data, **options)
 
 

@@ -19,7 +19,7 @@ from .workspace import signal_group
 
 @dataclass(frozen=True)
 class Setup(Contestant):
-    # A property of `Tools`.
+    # Name of the `Tools` property that provides the server binary.
     program: str = ""
     options: str = ""
     # A property of `Tools`, if Redis loads a module.
@@ -43,7 +43,7 @@ KVROCKS = Setup("Kvrocks", "default: logs each write, does not sync the log", "n
 
 
 def with_log(setup, appendfsync):
-    """Our server, Redis or Valkey with `always` or `everysec`."""
+    """Returns a copy of the setup with `appendfsync` set to `always` or `everysec`."""
     durability = f"`appendfsync {appendfsync}`: {SYNCED if appendfsync == 'always' else EACH_SECOND}"
     if setup.is_ours:
         return setup.but(durability, "--durability " + {"always": "always", "everysec": "interval:1s"}[appendfsync])
@@ -83,7 +83,7 @@ class Server:
         shutil.rmtree(self.directory, ignore_errors=True)
 
     def start(self, timeout=120):
-        """Returns when the server reads keys."""
+        """Starts the server and waits until it serves reads."""
         own = {"aryavarth": ["--admin-address", f"127.0.0.1:{free_port()}"], "kvrocks": ["--log-dir", "stdout"]}
         arguments = [getattr(self.workspace.tools, self.setup.program), *own.get(self.setup.program, [])]
         arguments += ["--port", self.port, "--bind", "127.0.0.1", "--dir", self.directory, *shlex.split(self.setup.options)]
@@ -100,7 +100,7 @@ class Server:
         fail(f"{self.setup.name} does not start; {self.process.report()}")
 
     def without_privileges(self):
-        """The start of a command that loads a third party's copy of a module."""
+        """Returns a command prefix that drops privileges, for loading a third-party copy of a module."""
         if os.geteuid():
             return []
         os.chown(self.directory, UNPRIVILEGED, UNPRIVILEGED)

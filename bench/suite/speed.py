@@ -1,4 +1,4 @@
-"""The parts that measure requests a second of single servers."""
+"""Measures the throughput of standalone servers."""
 
 from contextlib import ExitStack
 from dataclasses import replace
@@ -58,7 +58,8 @@ def elements(workspace, row):
 
 
 def timed(server, row, rate, seconds):
-    """redis-benchmark needs a number of requests. It follows from the `rate` of the last run, or from trials."""
+    """Runs a row for about `seconds`. redis-benchmark needs a request count, which is estimated from the previous `rate` or from
+    trial runs."""
     batch = row.clients * row.pipeline
 
     def send(requests):
@@ -68,7 +69,7 @@ def timed(server, row, rate, seconds):
             server.fill(row.data, requests + batch, rows.VALUE_BYTES)
         return server.benchmark(row.command, row.clients, row.pipeline, requests, elements(server.workspace, row))
 
-    # This also warms up.
+    # The trial runs also warm up the server.
     requests = rate * seconds / 10 if rate else max(batch, 100)
     while requests / (trial := send(requests)["rate"]) < seconds / 20 and not rate:
         requests *= 4

@@ -95,7 +95,7 @@ class Tools:
 
     @cached_property
     def queues(self):
-        """Not a path, but the variables with which BullMQ and Sidekiq run."""
+        """Returns the environment variables needed to run BullMQ and Sidekiq."""
         install("need_sidekiq")
         if "NODE_PATH" in os.environ:
             return {}

@@ -19,7 +19,7 @@ LIBC = ctypes.CDLL(None)
 
 
 def exit_on_signals():
-    """So that `with` blocks clean up."""
+    """Turns termination signals into a normal exit, so that `with` blocks clean up."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda number, _: sys.exit(128 + number))
 
@@ -59,7 +59,7 @@ class Workspace:
         return count // 50 if self.quick else count
 
     def turns(self, contestants):
-        """For each run, the contestants in their order. Another one is first each time."""
+        """Yields the order of the contestants for each run, rotating which one goes first."""
         for number in range(self.runs):
             first = number % len(contestants)
             yield contestants[first:] + contestants[:first]
@@ -92,7 +92,7 @@ class Workspace:
         return self.start(arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, **options)
 
     def output_of(self, process, timeout=120):
-        """Waits for the end of a client."""
+        """Waits for a client to exit and returns its output."""
         name = Path(process.args[0]).name
         try:
             output, errors = process.communicate(timeout=timeout)

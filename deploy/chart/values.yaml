@@ -5,7 +5,7 @@ replicas: 3
 # standalone, replication (all pods behave as one Redis) or cluster (sharded).
 # Empty: standalone for one pod, else replication.
 architecture: ""
-# Copies of each shard: 1, 3 or 5. It counts only at the first installation.
+# Number of replicas of each shard: 1, 3 or 5. Only used during the first installation.
 replicationFactor: 3
 
 nameOverride: ""
@@ -14,15 +14,15 @@ clusterDomain: cluster.local
 commonLabels: {}
 commonAnnotations: {}
 
-# The image of deploy/Containerfile, in your registry. Without one: that of deploy/image, loaded on the machines.
+# The image built from deploy/Containerfile. Without a registry, the image from deploy/image must be preloaded on the machines.
 image:
   registry: ""
   repository: aryavarth
-  # Empty: the appVersion of the chart.
+  # Defaults to the chart's appVersion.
   tag: ""
   digest: ""
   pullPolicy: IfNotPresent
-  # Names of secrets.
+  # Names of image pull secrets.
   pullSecrets: []
 
 # Settings of the server (docs/configuration.md), such as `maxmemory: 2Gi`. A hook checks them before pods change.
@@ -33,18 +33,19 @@ extraEnvVars: []
 extraVolumes: []
 extraVolumeMounts: []
 
-# Starts a new Helm release with the keys of a backup (docs/backups.md). Only `helm install` restores; a volume that is lost later is not filled.
+# Initializes a new Helm release from a backup (docs/backups.md). Only `helm install` restores data, so a volume that is lost
+# later is not restored.
 restore:
   # The URL of `backup-to` or of `aryavarth backup`, such as s3://backups/kv?region=eu-west-1. The credentials go into `extraEnvVars`.
   from: ""
-  # The moment in UTC, such as "2026-12-21T10:15:00Z". Empty: the newest one.
+  # The point in time to restore, in UTC, such as "2026-12-21T10:15:00Z". Defaults to the latest available.
   until: ""
   # The id from `aryavarth backups`, if several stores have written to the URL.
   history: ""
 
 auth:
   enabled: true
-  # The password of the user `default`. Empty: generated at the installation, and kept by upgrades and reinstallations.
+  # The password of the `default` user. If empty, one is generated on installation and kept across upgrades and reinstallations.
   password: ""
   existingSecret: ""
   existingSecretPasswordKey: redis-password
@@ -59,7 +60,7 @@ auth:
 
 # These values apply to the architectures replication and cluster.
 cluster:
-  # The secret by which nodes accept each other. Empty: generated and kept, as the password is.
+  # The secret with which nodes authenticate each other. If empty, one is generated and kept in the same way as the password.
   existingSecret: ""
   existingSecretKey: cluster-secret
   # A fixed number of shards for a new sharded cluster. 0: the number grows with the pods.
@@ -85,12 +86,12 @@ service:
   annotations: {}
   loadBalancerSourceRanges: []
 
-# Only for the architecture replication.
+# Sentinel support. Applies only to the replication architecture.
 sentinel:
   enabled: true
   masterSet: mymaster
 
-# Only for the architecture replication: a service that leads to the leader alone. A sidecar labels its pod.
+# A service that routes only to the leader, whose pod is labelled by a sidecar. Applies only to the replication architecture.
 leaderService:
   enabled: false
   # Any image with kubectl in its PATH.
@@ -112,7 +113,7 @@ resources:
 
 # soft: pods prefer different zones and machines. hard: pods need different machines, and an even spread over zones.
 podAntiAffinityPreset: soft
-# These two replace what the preset sets.
+# `affinity` and `topologySpreadConstraints` override the preset.
 affinity: {}
 topologySpreadConstraints: []
 nodeSelector: {}
@@ -151,7 +152,7 @@ shutdownDelaySeconds: 5
 # A node waits up to 300 seconds for other nodes to catch up.
 terminationGracePeriodSeconds: 420
 
-# Not for a standalone server: its budget would block each drain of a machine, or protect nothing.
+# A standalone server gets no disruption budget, because it would either block every node drain or protect nothing.
 pdb:
   create: true
   maxUnavailable: 1
@@ -167,7 +168,7 @@ metrics:
   enabled: false
   serviceMonitor:
     enabled: false
-    # Empty: that of the release.
+    # Defaults to the release's namespace.
     namespace: ""
     interval: 30s
     scrapeTimeout: ""

@@ -1,4 +1,4 @@
-# A sharded cluster with mutual TLS. All secrets exist already, as Argo CD needs it. Only labelled pods may connect.
+# A sharded cluster with mutual TLS. It uses existing secrets, which Argo CD requires. Only labelled pods may connect.
 architecture: cluster
 replicas: 3
 auth:

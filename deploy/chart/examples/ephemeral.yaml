@@ -1,4 +1,4 @@
-# One server for tests, without a password. Its data ends with the pod.
+# A single server for tests, without a password. Its data is lost when the pod is deleted.
 replicas: 1
 auth:
   enabled: false

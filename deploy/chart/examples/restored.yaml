@@ -1,4 +1,4 @@
-# A new cluster with the keys of another one at 10:15 UTC, which writes its own backups to another prefix.
+# A new cluster restored from another cluster's backup as of 10:15 UTC. It writes its own backups to a different prefix.
 architecture: cluster
 restore:
   from: s3://backups/kv?region=eu-west-1

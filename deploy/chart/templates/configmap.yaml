@@ -2,6 +2,6 @@ apiVersion: v1
 kind: ConfigMap
 metadata: {{- include "aryavarth.metadata" (dict "root" .) | nindent 2 }}
 data:
-  # Not a part of the checksum in the pods: scaling restarts none of them.
+  # The replica count is excluded from the pods' checksum, so that scaling does not restart them.
   replicas: {{ int .Values.replicas | quote }}
   {{- include "aryavarth.files" . | nindent 2 }}

@@ -19,7 +19,7 @@ spec:
       from:
         - podSelector:
             matchLabels: {{ toJson (dict (print (include "aryavarth.fullname" .) "-client") "true") }}
-        # The nodes and the jobs.
+        # Allow traffic from this release's nodes and jobs.
         - podSelector:
             matchLabels: {{- include "aryavarth.releaseLabels" . | nindent 14 }}
       {{- end }}

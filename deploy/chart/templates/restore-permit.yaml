@@ -4,8 +4,8 @@
 {{- $wasInstalled := or (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name)) }}
 {{- $isPending := or .Release.IsInstall (not $wasInstalled) (and $job (not (dig "status" "succeeded" 0 $job))) }}
 {{- if and .Values.restore.from .Values.persistence.enabled $isPending }}
-# An empty volume does not show whether it is new or lost. This job runs once, from the installation until the first
-# server starts. Only so long does the name of the service resolve, which permits the restore.
+# An empty volume could be either new or a replacement for a lost one. This job runs once, from installation until the first
+# server starts. The service name resolves only during that time, which is what permits the restore.
 apiVersion: batch/v1
 kind: Job
 metadata: {{- include "aryavarth.metadata" (dict "root" . "suffix" "-restore") | nindent 2 }}

@@ -39,7 +39,7 @@ kind: Service
 metadata: {{- include "aryavarth.metadata" (dict "root" . "suffix" "-headless" "labels" (dict "app.kubernetes.io/component" "headless")) | nindent 2 }}
 spec:
   clusterIP: None
-  # Nodes need the names of each other to become ready.
+  # Nodes must be able to resolve each other's names before they can become ready.
   publishNotReadyAddresses: true
   ports:
     - {name: tcp-redis, port: 6379, targetPort: redis}

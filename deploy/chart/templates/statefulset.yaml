@@ -7,7 +7,7 @@ metadata: {{- include "aryavarth.metadata" (dict "root" . "annotations" (dict "a
 spec:
   replicas: {{ int .Values.replicas }}
   serviceName: {{ $name }}-headless
-  # No pod is ready before a majority runs. Upgrades still replace one pod at a time.
+  # Pods start in parallel, because none is ready until a majority is running. Upgrades still replace one pod at a time.
   podManagementPolicy: Parallel
   minReadySeconds: {{ int .Values.minReadySeconds }}
   selector:
@@ -19,7 +19,7 @@ spec:
         aryavarth/architecture: {{ include "aryavarth.architecture" . }}
         checksum/files: {{ include "aryavarth.files" . | sha256sum }}
         {{- with .Values.auth.password }}
-        # The server reads the password only at its start.
+        # Restart the pods when the password changes, because the server reads it only at startup.
         checksum/password: {{ derivePassword 1 "maximum" . $.Release.Namespace $name | sha256sum }}
         {{- end }}
         kubectl.kubernetes.io/default-container: aryavarth

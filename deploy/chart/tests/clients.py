@@ -1,4 +1,4 @@
-"""Clients that hide as little as possible, and a writer that records what they see."""
+"""Minimal clients that expose failures, and a writer that records what they observe."""
 import ssl
 import time
 
@@ -70,7 +70,7 @@ def through_sentinel(address, login=(), tls=None):
 
 
 class Writer:
-    """Writes new keys of one slot without end."""
+    """Continuously writes new keys to a single slot."""
 
     def __init__(self, tag, client):
         self.tag, self.client = tag, client

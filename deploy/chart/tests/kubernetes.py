@@ -49,7 +49,7 @@ def import_image(folder):
 
 
 def import_previous(scratch):
-    """The current image with another tag."""
+    """Imports the current image under a different tag."""
     shutil.unpack_archive(scratch / "current.tar", scratch / "previous")
     path = scratch / "previous/index.json"
     index = json.loads(path.read_text())
@@ -59,7 +59,7 @@ def import_previous(scratch):
 
 
 def import_kubectl(folder):
-    """As the official image, this one has only the program."""
+    """Imports an image that contains only kubectl, like the official one."""
     (folder / "root/bin").mkdir(parents=True)
     shutil.copy(shutil.which("kubectl"), folder / "root/bin")
     # The build of conda-forge needs the loader, though no library.
@@ -76,7 +76,7 @@ def import_kubectl(folder):
 
 
 class Pod:
-    """The state of a pod at one moment."""
+    """A snapshot of a pod's state."""
 
     def __init__(self, resource):
         metadata, status = resource["metadata"], resource["status"]

@@ -1,4 +1,4 @@
-"""What an operator gets wrong, and the worst losses. Each must be refused or explained, and have a way out."""
+"""Scenarios for operator mistakes and severe failures. Each must be rejected or explained, and must be recoverable."""
 from release import NAME
 from scenarios import bucket, restorable_moment
 from support import TIMEOUT, refusal, run, until
@@ -26,7 +26,7 @@ def wrong_settings(release):
     assert "`1.5Gi` is not a size; allowed: size; for example" in refusal(release.upgrade, "config.maxmemory=1.5Gi")
     assert "out of bounds" in refusal(release.upgrade, "extraFlags={--maxclients=0}")
     assert release.uids() == before
-    # Only a start shows that a file is missing.
+    # A missing file is only detected when the server starts.
     release.upgrade("config.aclfile=/missing", waits=False)
     await_last_words(release, "aryavarth", "/missing")
     correct(release, "config.aclfile=")

@@ -12,7 +12,7 @@ from kubernetes import Pod
 from support import CHART, TIMEOUT, certify, run, until
 
 NAME = "kv-aryavarth"
-# To save time, and to fit all pods on one node.
+# These values speed up the tests and let all pods fit on one node.
 QUICK = ["--set", "minReadySeconds=1,readinessProbe.periodSeconds=1,readinessProbe.failureThreshold=6,startupProbe.periodSeconds=1",
          "--set", "resources.requests.cpu=50m,resources.requests.memory=64Mi,leaderService.resources.requests.cpu=50m",
          "--set", "podAntiAffinityPreset=soft,persistence.storageClass=local"]
@@ -126,7 +126,7 @@ class Release:
 
     @contextlib.contextmanager
     def down(self, *names):
-        """The pods are lost, and their successors cannot mount the volumes."""
+        """Kills the pods, and prevents their replacements from mounting the volumes."""
         claims = [self.api.call("GET", self.resource(f"persistentvolumeclaims/data-{name}")) for name in names]
         folders = [Path("/var/lib/volumes", claim["spec"]["volumeName"]) for claim in claims]
         for folder in folders:

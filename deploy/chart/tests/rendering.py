@@ -60,7 +60,7 @@ def rendered_manifests_fit_the_schemas():
         manifests = [manifest for manifest in yaml.safe_load_all(run("helm", "template", "kv", CHART, "-f", "-", stdin=values)) if manifest]
         assert "StatefulSet" in [manifest["kind"] for manifest in manifests]
         for manifest in manifests:
-            # Not a kind of Kubernetes itself.
+            # ServiceMonitor is a custom resource, so Kubernetes has no schema for it.
             if manifest["kind"] != "ServiceMonitor":
                 for version in VERSIONS:
                     kubernetes_validate.validate(manifest, version, strict=True)
@@ -73,7 +73,7 @@ def wrong_values_are_refused():
 
 
 def the_network_policy_opens_only_what_is_needed():
-    """The node of the scenarios enforces no policy."""
+    """Checks the rendered policy, because the test cluster does not enforce network policies."""
 
     def open_ports(labels, values):
         rendered = run("helm", "template", "kv", CHART, "--show-only", "templates/networkpolicy.yaml", "--set", values)

@@ -44,7 +44,7 @@ def leader(status):
 
 
 def upgraded(release):
-    """From an old release to this one, back, and forth again. The old one is this build with a lower cluster version."""
+    """Upgrades, rolls back, and upgrades again. The old release is this build with a lower cluster version."""
 
     def upgraded_nodes():
         return len((release.await_nodes(3)["upgrade"] or {}).get("upgraded", []))
@@ -78,7 +78,7 @@ def bucket(release):
 
 
 def restorable_moment(release, url):
-    """A time after all writes so far. Returns once it can be restored."""
+    """Returns a timestamp later than all writes so far, after waiting until it can be restored."""
     moment = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + 1))
     listed = lambda: release.execute(f"{NAME}-0", "aryavarth", "backups", url, "--list-only").stdout
     until("the backup reaches the moment", lambda: listed().partition(" to ")[2][:19] > moment[:19])
@@ -86,7 +86,7 @@ def restorable_moment(release, url):
 
 
 def restored(release):
-    """A replicated server writes backups to S3. A new cluster starts with one of their moments."""
+    """Backs up a replicated server to S3, and restores a new cluster to a point in time."""
     login, values = ["secret"], {"auth.password": "secret", "config.backup-lag": "1s"}
     with bucket(release) as url:
         release.install("restored", {**values, "architecture": "replication", "restore.from": "", "restore.until": "",

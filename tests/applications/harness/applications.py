@@ -32,16 +32,16 @@ class Application:
 
     @property
     def runs_jobs(self):
-        """Whether it runs the jobs that `jobs` checks."""
+        """Returns whether this application runs the jobs that the `jobs` module checks."""
         return self.name.endswith("-jobs")
 
     def note(self, beginning):
-        """The rest of a comment in its source, or None."""
+        """Returns the rest of the source comment that starts with `beginning`, or None."""
         found = re.search(rf"^(?:#|//) {beginning} (.*)$", self.file.read_text(), re.MULTILINE)
         return found and found[1]
 
     def why_not(self, options):
-        """Why it cannot run with these options, or None."""
+        """Returns the reason why the application cannot run with these options, or None."""
         return options.cluster and self.note("Not in a cluster:")
 
     @property
@@ -96,7 +96,7 @@ def variables(application, url, target):
 
 @contextmanager
 def process(command, environment, output):
-    """A process in a group of its own, which ends with everything that it has started."""
+    """Runs a command in its own process group, which is killed when the block exits."""
     streams = {"stdin": subprocess.PIPE, "stdout": output, "stderr": subprocess.STDOUT}
     child = subprocess.Popen(command, env=environment, start_new_session=True, **streams)
     try:
@@ -110,7 +110,7 @@ def process(command, environment, output):
 
 
 def await_end(child, end):
-    """The exit code, or None if the time is over."""
+    """Waits for the child and returns its exit code, or None on timeout."""
     try:
         return child.wait(max(end - time.monotonic(), 1))
     except subprocess.TimeoutExpired:

@@ -63,7 +63,7 @@ class Writer:
                     output.write(f"{time.time():.3f} {line}")
 
     def stored(self, url):
-        """How often the server has each number."""
+        """Returns how many times each number is stored on the server."""
         key = self.application.name
         if key == "bullmq":
             jobs = ask(url, "LRANGE", f"bull:{key}:wait", "0", "-1")
@@ -73,7 +73,7 @@ class Writer:
         return Counter(int(item if item.isdigit() else re.search(r"number-(\d+)", item)[1]) for item in items)
 
     def times(self, fault):
-        """The longest time without an acknowledged write, and the time from the new leader to the next one."""
+        """Returns the longest gap between acknowledged writes, and the time from the election to the next acknowledged write."""
         times = list(self.acknowledged.values())
         back = next((at for at in times if fault.elected < at <= fault.end), None)
         if back is None:
@@ -125,7 +125,7 @@ def await_writes(writers):
 
 
 def cause(name, servers, writers):
-    """Takes the leadership from the leader, and returns when all machines and writers work again."""
+    """Forces a failover, and waits until all machines and writers have recovered."""
     leader = servers.await_healthy()
     others = [machine for machine in servers.machines if machine is not leader]
     time.sleep(CALM)

@@ -43,7 +43,7 @@ class Runs:
                 return
             if runs.total() > seen:
                 seen, last_progress = runs.total(), time.monotonic()
-            # After one, two and three fifths of the runs.
+            # Kill a node after 20 %, 40 % and 60 % of the expected runs.
             if nodes and self.kills < 3 and seen > len(EXPECTED) * (self.kills + 1) / 5:
                 node = nodes[self.kills % len(nodes)]
                 self.kills += 1

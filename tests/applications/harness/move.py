@@ -29,12 +29,12 @@ from . import applications
 from .protocol import ask
 
 LAST_STAGE = 2
-# More than fit into a small list or sorted set.
+# These counts exceed the limits of the compact list and sorted set encodings.
 JOBS = {"queued": 300, "scheduled": 150, "retrying": 50}
 # All times are seconds.
 DELAY = 5
 STOP_TIMEOUT = 60
-# Keys that live shorter, such as heartbeats of workers, may expire during a move.
+# Keys with a shorter TTL, such as worker heartbeats, may expire during a migration.
 LONG_LIFE = 3600
 READS = {
     "string": ["GET"],
@@ -97,7 +97,7 @@ def compare(before, after):
 
 
 class Volume:
-    """A directory and a port, which one server after the other uses."""
+    """A directory and a port that successive servers take over from each other."""
 
     def __init__(self, directory, log):
         directory.mkdir()
@@ -123,13 +123,13 @@ class Volume:
             self.process.stop()
 
     def rewrite_aof(self):
-        """Afterwards, some jobs are in the base file of the AOF, and later ones in its commands."""
+        """Rewrites the AOF, so that existing jobs are in its base file and later ones in its command log."""
         ask(self.url, "BGREWRITEAOF")
         is_done = lambda: "aof_rewrite_in_progress:0" in ask(self.url, "INFO", "persistence")
         wait_for("the rewrite of the AOF", is_done, self.process)
 
     def data(self, shortest_life):
-        """The value and the deadline of each key that lives for at least that long."""
+        """Returns the value and expiry time of every key that lives for at least `shortest_life`."""
         data = {}
         for key in ask(self.url, "KEYS", "*"):
             kind, deadline = ask(self.url, "TYPE", key), ask(self.url, "PEXPIRETIME", key)
@@ -140,7 +140,7 @@ class Volume:
 
 
 def comparable(kind, value):
-    """Servers differ in the order of sets and hashes, and in the digits of scores."""
+    """Normalizes a value, because servers differ in the order of sets and hashes and in the formatting of scores."""
     if kind == "set":
         return set(value)
     if kind == "hash":

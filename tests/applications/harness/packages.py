@@ -6,7 +6,7 @@ import subprocess
 
 
 class Missing(Exception):
-    """An application cannot run here, and why."""
+    """Raised when a prerequisite of an application is missing on this machine."""
 
 
 class Packages:

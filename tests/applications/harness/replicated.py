@@ -45,7 +45,7 @@ class Machine:
 
 
 class Replicated:
-    """What the two kinds have in common."""
+    """Base class for replicated Aryavarth and Redis deployments."""
 
     def __init__(self, directory, log):
         self.machines = [Machine(directory / str(number), log) for number in range(3)]
@@ -87,7 +87,7 @@ class Aryavarth(Replicated):
 
 
 class Redis(Replicated):
-    """With a sync for every write, and a Sentinel that suspects a master as early as Raft does."""
+    """A Redis deployment that syncs every write, and whose Sentinels suspect a master as quickly as Raft does."""
 
     def __init__(self, directory, log, program="redis-server"):
         super().__init__(directory, log)

@@ -23,7 +23,7 @@ def find_program(repository, named):
 
 
 def refuse_keys(url):
-    """Each application begins with FLUSHALL, which must not remove data of users."""
+    """Rejects a server that contains keys, because every application starts with FLUSHALL."""
     try:
         keys = ask(url, "INFO", "keyspace")
     except OSError as error:

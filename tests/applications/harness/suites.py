@@ -29,7 +29,7 @@ TESTS_FAILED = 1
 
 
 def enter_network_namespace():
-    """From now on, this process and its children have only a loopback interface of their own."""
+    """Moves this process and its future children into a network namespace with only a loopback interface."""
     if ctypes.CDLL(None).unshare(CLONE_NEWNET) != 0:
         raise Missing("this user may not create network namespaces")
     with socket.socket() as any_socket:
@@ -37,7 +37,8 @@ def enter_network_namespace():
 
 
 def run_pytest(command, report, options):
-    """Returns its exit code. A failed test may leave a process, for which pytest then waits after its report."""
+    """Runs pytest and returns its exit code. A failed test may leak a process, which pytest waits for after writing its
+    report."""
     pytest = subprocess.Popen(command, start_new_session=True, **options)
     try:
         while pytest.poll() is None and not report.exists():

@@ -1,4 +1,4 @@
-"""Sends steps. It needs no knowledge of their replies: RESET ends any state of a connection, and an ECHO marks the end."""
+"""Sends steps without interpreting their replies: RESET clears any connection state, and an ECHO marks the end of a step."""
 
 import collections
 import re
@@ -13,7 +13,7 @@ END = request("RESET") + request("ECHO", MARK)
 # Like the commands with the flag `blocking`, these may never reply, or never stop.
 OPEN_ENDED = {"wait", "waitaof", "changes", "dumpdata", "sync", "psync", "replconf", "monitor"}
 MAX_WAITING = 4
-# Of the replies to a step, only so many bytes at the end are kept.
+# Number of trailing reply bytes that are kept for each step.
 MAX_KEPT = 1 << 20
 
 
@@ -58,7 +58,7 @@ class Client:
             self.replacements[PAYLOAD] = replies[length.end() :][: int(length[1])]
 
     def exchange(self, connection, data, timeout):
-        """The replies, or None if the timeout passes without any."""
+        """Sends data and returns the replies, or None if nothing arrives before the timeout."""
         check, unsent, replies = self.servers.hang_detector("reply"), memoryview(data), b""
         while True:
             readable, writable, _ = select.select([connection], [connection] if unsent else [], [], timeout or 0.1)

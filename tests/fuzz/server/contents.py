@@ -5,7 +5,7 @@ import hashlib
 from grammar import pairs
 from resp import value
 
-# What XINFO STREAM shows, but not every format keeps, or what changes with time.
+# XINFO STREAM fields that change over time, or that some formats do not preserve.
 VOLATILE = {b"radix-tree-keys", b"radix-tree-nodes", b"active-time", b"pids-tracked", b"iids-tracked", b"iids-added", b"iids-duplicates"}
 # A stream shows these settings only if it has had an idempotent producer, which a copy forgets once all messages have expired.
 DEFAULT_RETENTION = {b"idmp-duration": 100, b"idmp-maxsize": 100}

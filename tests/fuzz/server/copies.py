@@ -127,7 +127,7 @@ class Copies:
         return self.read(self.target, horizon)
 
     def empty_target(self):
-        """Afterwards nothing of the previous copy can hide a loss in the next one."""
+        """Empties the target, so that data from the previous copy cannot hide a loss in the next one."""
         with Connection(self.target.address, MAX_WAIT) as target:
             (indexes,) = ask_all(target, [["FT._LIST"]])
             ask_all(target, [*(["FT.DROPINDEX", name] for name in indexes), ["FUNCTION", "FLUSH"], ["FLUSHALL"]])

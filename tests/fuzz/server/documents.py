@@ -1,4 +1,4 @@
-"""Draws JSON values, and paths that often match them."""
+"""Generates random JSON values, and paths that often match them."""
 
 import json
 import math

@@ -45,7 +45,7 @@ class Draw(random.Random):
         return list(words) if self.chance(probability) else []
 
     def pick(self, choices):
-        """One of the words of a text."""
+        """Returns a random word from a space-separated list."""
         return self.choice(choices.split())
 
     def count(self, chance=0.15):
@@ -75,7 +75,7 @@ class Draw(random.Random):
         return self.choice([word, word, word, word.upper(), start, ending, start + ending, word + ending])
 
     def text(self, chance=0.05, most=MAX_TEXT):
-        """A few words; with this chance a long text."""
+        """Returns a few words, or a long text with probability `chance`."""
         if not self.chance(chance):
             return " ".join(self.word() for _ in range(self.randint(0, 6)))
         length, separator = self.length(most), self.choice(" , ")

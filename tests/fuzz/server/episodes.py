@@ -1,4 +1,4 @@
-"""Draws the steps of a seed: episodes about a few groups of commands, or about an index."""
+"""Generates the steps for a seed, as episodes that each focus on a few command groups or on an index."""
 
 import itertools
 
@@ -15,7 +15,7 @@ MAX_EPISODE_BYTES = 6 << 20
 
 
 def steps_of(seed, count, has_extremes, grammar, safety):
-    """Steps with about `count` commands. Only the arguments and the server's grammar decide them."""
+    """Yields steps with about `count` commands in total, determined only by the arguments and the server's grammar."""
     for number in itertools.count():
         draw, size = Draw(f"{seed}/{number}"), 0
         episode = Episode(draw, grammar, safety)
@@ -36,7 +36,7 @@ def steps_of(seed, count, has_extremes, grammar, safety):
 
 
 class Episode:
-    """Its generators yield lists of commands."""
+    """Generates one episode. Its generator methods yield lists of commands."""
 
     def __init__(self, draw, grammar, safety):
         self.draw, self.grammar = draw, grammar
@@ -51,7 +51,7 @@ class Episode:
         return self.grammar.mutate(self.draw, words) if self.draw.chance(0.1) else words
 
     def wrapped(self, commands):
-        """Sometimes in a transaction, in scripts, or on a connection with another state."""
+        """Randomly wraps commands in a transaction or in scripts, or changes the connection state first."""
         draw, kind = self.draw, self.draw.random()
         if kind < 0.08:
             return [["MULTI"], *commands, ["EXEC"]]

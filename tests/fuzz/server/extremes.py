@@ -16,7 +16,7 @@ PADDING = b"p" * 600_000
 
 
 def steps_of(draw):
-    """Lists of commands. Each list writes its own key."""
+    """Yields lists of commands, each of which writes a separate key."""
     for number in range(30):
         key = f"extreme:{{extreme}}{number}"
         yield restored(draw, key) if number < 26 else draw.choice([stream, stream, stream, scores, deadlines, document, bloom])(draw, key)

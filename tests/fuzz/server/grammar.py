@@ -14,7 +14,7 @@ from steps import CURSOR, PAYLOAD
 
 # The groups of commands that have their own type of keys.
 TYPES = ["string", "hash", "list", "set", "sorted-set", "stream", "geo", "bitmap", "hyperloglog", "json", "bf"]
-# None has a loop, so each must end.
+# These scripts contain no loops, so they must terminate.
 SCRIPTS = [
     "return redis.call(unpack(ARGV))",
     "return {redis.pcall(unpack(ARGV)), KEYS}",

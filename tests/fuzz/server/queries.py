@@ -1,4 +1,4 @@
-"""Draws searches and aggregations for a schema."""
+"""Generates random searches and aggregations for a schema."""
 
 import documents
 from draw import WORDS
@@ -93,7 +93,7 @@ class Query:
         return counted([word for number in range(count) for word in (name, "AS", f"o{number}")])
 
     def options(self):
-        """The options that both commands have. They come last, as only then are all parameters known."""
+        """Returns the options common to searches and aggregations. They are generated last, when all parameters are known."""
         draw, words = self.draw, []
         for flag in ("VERBATIM", "NOSTOPWORDS", "INORDER"):
             words += draw.maybe(0.1, flag)

@@ -12,7 +12,8 @@ ADMINISTRATIVE = set(
 )
 # Redis does not mark all of these as administrative.
 NEVER = {"migrate", "replicaof", "slaveof", "failover", "shutdown", "replacedata"}
-# The names of arguments that lead out of the server. They exclude a command that lacks the flag.
+# Argument names that refer to resources outside the server. A command with one is excluded even if it is not flagged as
+# administrative.
 OUTSIDE = {"host", "port", "address", "url", "directory", "file", "filename"}
 # These commands are sent only with one of these words after their name.
 FIRST_WORDS = {

@@ -1,4 +1,4 @@
-"""Draws the definition of an index, and documents that fit it."""
+"""Generates a random index definition and matching documents."""
 
 import math
 import struct
@@ -118,7 +118,7 @@ class Schema:
         return words + [flag for flag in FLAGS[field.kind].split() if draw.chance(0.25)]
 
     def field(self, *kinds):
-        """A field of one of these kinds, or else any."""
+        """Returns a random field of one of these kinds, or any field if there is none."""
         return self.draw.choice([field for field in self.fields[:12] if field.kind in kinds] or self.fields)
 
     def value(self, field, long_chance):

@@ -21,12 +21,12 @@ LIMITS = {
     "memory-budget": (32, 1),
     "snapshot-memory": (32, 1),
 }
-# For the idle process, the index of the keys, and what the allocator has not returned.
+# Additional memory in MiB for the idle process, the key index, and memory that the allocator has not released.
 ALLOWANCE = 224
 MAX_MEMORY = ALLOWANCE + sum(size * times for size, times in LIMITS.values())
 # The kernel enforces this limit in bytes, even while the watching thread gets no CPU.
 MAX_DATA_SEGMENT = 4 << 30
-# One step may take so many seconds of a server's CPU time. The limit of real time finds a deadlock, which takes none.
+# Maximum server CPU time per step, in seconds. The wall-clock limit catches deadlocks, which use no CPU.
 MAX_CPU = 120
 MAX_WAIT = 600
 SETTINGS = {
@@ -46,7 +46,7 @@ PANIC = re.compile(rb"^.*(panicked|process crashed by).*$", re.MULTILINE)
 
 
 class Finding(Exception):
-    """Its arguments are the kind, which shrinking keeps, and the details."""
+    """A failure found by the fuzzer. Its arguments are the kind, which shrinking preserves, and the details."""
 
     def __str__(self):
         return ": ".join(self.args)
@@ -76,7 +76,7 @@ class Node:
 
     def check(self):
         code = self.process.poll()
-        # Without mapped files, whose pages the kernel takes back when it needs them.
+        # Exclude mapped files, because the kernel can reclaim their pages.
         memory = sum(map(int, re.findall(r"(?:RssAnon|VmSwap):\s*(\d+)", self.read_proc("status")))) >> 10 if code is None else 0
         self.peak = max(self.peak, memory)
         if memory > MAX_MEMORY:
@@ -139,7 +139,7 @@ class Servers:
             raise self.finding
 
     def hang_detector(self, what):
-        """A function to call during a wait. It raises any finding, and a hang."""
+        """Returns a function to poll while waiting. It raises a `Finding` if a server has failed or hangs."""
         begun, before = time.monotonic(), [node.cpu_seconds() for node in self.nodes]
 
         def check():

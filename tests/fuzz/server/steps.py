@@ -1,4 +1,4 @@
-"""The unit of a run, its form in a file, and the search for a shorter failing run."""
+"""The steps of a fuzzer run, their file format, and the shrinking of failing runs."""
 
 import json
 import time

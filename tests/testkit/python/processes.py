@@ -29,7 +29,7 @@ has_failed = threading.Event()
 
 
 class Failed(Exception):
-    """A process ended, or did not do in time what was expected."""
+    """Raised when a process exits unexpectedly or a wait times out."""
 
 
 def reserved_ports():
@@ -39,7 +39,7 @@ def reserved_ports():
                 reservation.bind(f"\0aryavarth-ports-{first}")
             except OSError:
                 continue
-            # It stays open until this process ends.
+            # Keep the socket open, so that the ports stay reserved until this process exits.
             reservation.detach()
         yield from range(first, first + BLOCK)
 
@@ -49,7 +49,7 @@ candidates_lock = threading.Lock()
 
 
 def free_port():
-    """A port that no other test gets, in any process."""
+    """Returns a port that no other test in any process will be given."""
     with candidates_lock:
         for port in itertools.islice(candidates, MAX_PORTS):
             with contextlib.suppress(OSError), socket.socket() as probe:
@@ -59,7 +59,7 @@ def free_port():
 
 
 def fail_run(reason):
-    """From any thread: makes the main thread exit, so that its `with` blocks clean up."""
+    """Fails the run by making the main thread exit, so that its `with` blocks clean up. Can be called from any thread."""
     print(f"FAILED: {reason}", file=sys.stderr, flush=True)
     if not has_failed.is_set():
         has_failed.set()
@@ -71,7 +71,7 @@ signal.signal(signal.SIGUSR1, lambda *_: sys.exit(1))
 
 @atexit.register
 def keep_failure():
-    """The script may have caught the exit."""
+    """Ensures that a failed run exits with an error, even if the script caught `SystemExit`."""
     if has_failed.is_set():
         sys.stdout.flush()
         os._exit(1)
@@ -84,13 +84,13 @@ def fault_in(output):
 
 
 def check_log(path):
-    """For a server that another program has started, such as a shell or a container engine."""
+    """Fails the run if the log reports a fault. Use it for servers started by a shell or a container engine."""
     if fault := fault_in(Path(path).read_bytes()):
         fail_run(f"{path}: {fault}")
 
 
 class Process(subprocess.Popen):
-    """Appends its output to the file at the path `log`. `options` are those of `Popen`."""
+    """A process whose output is appended to the file `log`. `options` are passed to `Popen`."""
 
     def __init__(self, arguments, log=os.devnull, **options):
         self.log = Path(log)
@@ -110,7 +110,7 @@ class Process(subprocess.Popen):
             self.wait()
 
     def report(self):
-        """Its state and the end of its log."""
+        """Returns the state of the process and the end of its log."""
         state = "runs" if self.poll() is None else f"ended with code {self.returncode}"
         return f"{self.args[0]} {state}:\n{self.log.read_bytes()[-1500:].decode(errors='replace').strip()}"
 
@@ -150,7 +150,7 @@ class ServerProcess(Process):
                 fail_run(f"{fault}\n{self.report()}")
 
     def allow_exit(self):
-        """A panic or a crash still fails the run."""
+        """Allows the process to exit. A panic or a crash still fails the run."""
         self.check()
         self.may_exit = True
 

@@ -8,7 +8,7 @@ class ErrorReply(OSError):
 
 
 def request(*words):
-    """Encodes a command. Words are bytes, or anything that has a text."""
+    """Encodes a command. Arguments that are not bytes are converted with `str`."""
     words = [word if isinstance(word, bytes) else str(word).encode() for word in words]
     return b"*%d\r\n" % len(words) + b"".join([b"$%d\r\n%s\r\n" % (len(word), word) for word in words])
 

@@ -101,7 +101,7 @@ PAUSE, RESTART, EXCHANGE = b"*PAUSE", b"*RESTART", b"*EXCHANGE"
 
 
 def parse(tokens, end=None):
-    """Alternatives, each a list of words and of (opening bracket, alternatives)."""
+    """Parses tokens into alternatives. Each is a list of words and (opening bracket, alternatives) pairs."""
     alternatives = [[]]
     for token in tokens:
         if token == end:
@@ -184,7 +184,7 @@ class Generator:
         return [[encode(["SET", key, "".join(members) * self.random.choice([1, 10])])]]
 
     def base(self):
-        """The family of most keys."""
+        """Returns the command family that most keys belong to."""
         return self.family if self.family in COMMANDS and self.family != "key" else self.other()
 
     def other(self):
@@ -362,7 +362,7 @@ def without_ties(reply):
 
 
 def without_idle_time(reply):
-    """Of the entries that XPENDING lists: id, consumer, idle time, deliveries."""
+    """Removes the idle time from XPENDING entries, which consist of id, consumer, idle time and delivery count."""
     kind, content = reply
     if kind != "*" or not content or content[0][0] != "*":
         return reply
@@ -440,7 +440,7 @@ Difference = collections.namedtuple("Difference", "step command ours theirs")
 
 
 def first_difference(commands, ours, theirs):
-    """Each of `commands` has the number of its step."""
+    """Returns the first difference between the replies. `commands` contains (step number, command) pairs."""
     queued = []
     for (step, command), our, their in zip(commands, ours, theirs):
         replies = [(command, our, their)]
@@ -490,7 +490,7 @@ class Server:
         self.process.stop(how)
 
     def call(self, *commands):
-        """The replies, or that of a single command."""
+        """Sends commands and returns their replies, or just the reply if there is one command."""
         replies = []
         try:
             self.connection.send(*commands)
@@ -502,7 +502,7 @@ class Server:
 
 
 class Pair:
-    """Both servers."""
+    """The Aryavarth server and the Redis server that are being compared."""
 
     def __init__(self, directory, binary, at_end):
         self.ours = Server(directory / "aryavarth", binary, "--admin-address", "")
@@ -566,7 +566,7 @@ class Pair:
 
 
 def kind(difference):
-    """Differences of the same kind probably have the same cause."""
+    """Classifies a difference. Differences of the same kind probably have the same cause."""
     errors = [reply[1][:40] if reply[0] == "-" else reply[0] for reply in difference[2:]]
     return (difference.command[0].upper(), *errors)
 
@@ -577,7 +577,7 @@ def shrink(pair, generator, steps, difference):
     deadline = time.monotonic() + 60
 
     def removed(items, rebuild):
-        """The items that are needed. `rebuild` makes steps of them."""
+        """Returns the items needed to reproduce the difference. `rebuild` converts items into steps."""
         nonlocal difference
         size = len(items)
         while size > 0:
@@ -606,7 +606,7 @@ def shrink(pair, generator, steps, difference):
 
 
 def quoted(word):
-    """In the syntax of redis-cli, except that a{100} means 100 times a."""
+    """Quotes an argument as redis-cli does, except that a{100} stands for 100 repetitions of a."""
     text = "".join(chr(byte) if 32 <= byte < 127 and byte not in b'"\\' else f"\\x{byte:02x}" for byte in word)
     text = re.sub(r"(.)\1{20,}", lambda run: f"{run[1]}{{{len(run[0])}}}", text)
     return text if re.fullmatch(r"[^\s\"'\\]+", text) else f'"{text}"'
@@ -627,7 +627,7 @@ def report(generator, seed, steps, difference):
     if command != difference.command:
         print("    reply to:", " ".join(map(quoted, difference.command)))
     ours, theirs = shown(difference.ours), shown(difference.theirs)
-    # Of long replies, only the part around the first difference.
+    # For long replies, print only the part around the first difference.
     start = max(len(os.path.commonprefix([ours, theirs])) - 200, 0)
     print("    aryavarth:", ours[start:start + 500])
     print("    redis:    ", theirs[start:start + 500], flush=True)

@@ -96,7 +96,7 @@ def differs(case):
 
 
 def shorter(request):
-    """Requests that lack an option, stems, some pieces in a row, or a pair of brackets."""
+    """Yields simpler variants of a request, without an option, stemming, a run of query pieces, or a pair of brackets."""
     query, options = request.query, request.options
     for at in reversed(range(len(options))):
         # Without its sort, LIMIT would choose any rows.
@@ -139,7 +139,7 @@ def cases(servers, seed):
     def run(request):
         return Case(definition, request, *(answer(server, request) for server in servers))
 
-    # With a tiny buffer, our documents are in files.
+    # A tiny buffer forces the indexed documents to be flushed to files.
     ask(servers[0], ["CONFIG", "SET", "search-buffer-size", "16kb" if seed % 2 else "8mb"])
     for words in [["HELLO", generator.protocol], ["FLUSHALL"], definition, *(generator.write() for _ in range(2 * KEYS))]:
         change(words)

@@ -8,7 +8,7 @@ import re
 
 STEMMED = r"(run|appl|Appl|cit|\$word)"
 
-# Redis refuses what has one meaning here: its error, the request, and the reason.
+# Requests that Redis rejects but Aryavarth accepts, as (Redis error, request pattern, reason).
 REFUSED = [
     ("Syntax error", r"^1 .*\}[ ,.]*\|", "in dialect 1, Redis reads `|` after `}` as one more tag"),
     ("Syntax error", r'^1 .*("the|the")', "in dialect 1, Redis refuses a stop word in a phrase"),
@@ -53,7 +53,7 @@ def equal_without(pattern):
 PROXIMITY = r"SLOP|INORDER|\$slop|\$inorder"
 WITH_STEMS = r".* #(?!.*VERBATIM)"
 
-# Both answer: the request, a condition for the index or the answers, and the reason.
+# Requests that both servers answer differently, as (request pattern, condition on the index or replies, reason).
 ANSWERED = [
     # Changed in Redis 8.
     (rf"(?<!\\)-.*{STEMMED}{WITH_STEMS}", anything, "Redis 7.4 does not stem negated words"),
@@ -99,7 +99,7 @@ def text_of(request):
 
 
 def reason(case):
-    """Why the answers may differ. `None` if they may not."""
+    """Returns the known reason why the replies differ, or `None` if the difference is unexpected."""
     text, ours, theirs = text_of(case.request), case.ours, case.theirs
     if ours.error:
         if "INDEXEMPTY" in ours.error and re.search(r'@tags.*@brand:\{[^}]*""', text):
