@@ -180,7 +180,11 @@ impl MetaGroup {
                 Change::SetSetting { name, value } if name == REPLACEMENT_SETTING => {
                     let phase =
                         value.as_ref().and_then(|it| it.split(' ').next()).unwrap_or("ended");
-                    tracing::info!(epoch = topology.epoch().0, phase, "data replacement changed phase");
+                    tracing::info!(
+                        epoch = topology.epoch().0,
+                        phase,
+                        "data replacement changed phase"
+                    );
                 }
                 // The value has digests of passwords.
                 Change::SetSetting { name, .. } if name == SHARED_SETTING => {

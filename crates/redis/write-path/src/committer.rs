@@ -332,8 +332,9 @@ impl Committer {
         if outcome.is_err() {
             self.queue.has_failed.store(true, Ordering::Release);
         }
-        outcome
-            .inspect_err(|error| tracing::error!(%error, "sync failed: further writes will be rejected"))
+        outcome.inspect_err(
+            |error| tracing::error!(%error, "sync failed: further writes will be rejected"),
+        )
     }
 
     fn commit(&self, taken: VecDeque<Entry>) {

@@ -97,7 +97,9 @@ impl Indexer {
         let mut checkpoints = self.checkpoints.lock();
         let version = self.storage.version();
         if checkpoints.has_clock_gone_back() {
-            tracing::warn!("the saved search indexes are newer than the system clock; rebuilding them");
+            tracing::warn!(
+                "the saved search indexes are newer than the system clock; rebuilding them"
+            );
             self.rebuild_all();
         }
         let mut outcome = Ok(());

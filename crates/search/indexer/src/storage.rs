@@ -68,7 +68,9 @@ impl Storage {
             let outcome = index.flush(Destination::Folder(folder));
             match (self.is_failing.swap(outcome.is_err(), Relaxed), outcome) {
                 (_, Ok(())) => return Ok(()),
-                (false, Err(error)) => tracing::warn!(%error, "cannot store search indexes on disk, so they will grow in memory"),
+                (false, Err(error)) => {
+                    tracing::warn!(%error, "cannot store search indexes on disk, so they will grow in memory")
+                }
                 (true, Err(_)) => {}
             }
         }

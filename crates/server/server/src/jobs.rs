@@ -360,7 +360,10 @@ impl Recipient {
             outcome = Err(LONG_REPLY);
             if self.sender == Sender::Client && self.is_awaited {
                 // As in Redis. A command that has written was undone instead.
-                tracing::warn!(client = self.client.0, "connection closed: output buffer limit exceeded (long reply)");
+                tracing::warn!(
+                    client = self.client.0,
+                    "connection closed: output buffer limit exceeded (long reply)"
+                );
                 server.clients.note(ConnectionEvent::OverOutputLimit);
                 server
                     .clients

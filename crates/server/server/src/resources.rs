@@ -127,7 +127,10 @@ impl Watch {
                  more memory, or a disk with free space"
             );
         } else {
-            tracing::warn!(limit, "the cache has filled the volume, so keys are being evicted; enlarge the volume");
+            tracing::warn!(
+                limit,
+                "the cache has filled the volume, so keys are being evicted; enlarge the volume"
+            );
         }
         true
     }

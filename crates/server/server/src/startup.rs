@@ -514,10 +514,7 @@ fn log_options(options: &RedisOptions) {
     let unused: Vec<&str> = options.without_effect().collect();
     if !unused.is_empty() {
         let options = unused.join(" ");
-        tracing::info!(
-            options,
-            "some Redis options have no effect: see docs/configuration.md"
-        );
+        tracing::info!(options, "some Redis options have no effect: see docs/configuration.md");
     }
 }
 

@@ -434,7 +434,10 @@ impl Worker {
         }
         let is_limited = !connection.session.sender().is_trusted();
         if is_limited && connection.input.len() + connection.session.memory() > limit {
-            tracing::warn!(client = connection.client().id().0, "connection closed: query buffer limit exceeded");
+            tracing::warn!(
+                client = connection.client().id().0,
+                "connection closed: query buffer limit exceeded"
+            );
             server.clients.note(ConnectionEvent::OverQueryLimit);
             connection.session.close();
             connection.end("query buffer limit");

@@ -68,7 +68,9 @@ impl GracefulStop {
         // During a long wait for one shard, the copies of another may fall behind.
         let waiting = async { while await_groups(self).await {} };
         if timeout(MAX_WAIT, waiting).await.is_err() {
-            tracing::warn!("stopping although other nodes are still behind; writes will block until they catch up");
+            tracing::warn!(
+                "stopping although other nodes are still behind; writes will block until they catch up"
+            );
         }
     }
 }

@@ -148,7 +148,9 @@ impl Fencer {
         let mut further = BTreeSet::new();
         for answer in answers.into_iter().flatten().flatten() {
             if let Some(PeerResponse::Addresses(named)) = decode(&answer) {
-                tracing::warn!("a node that the recovery declared lost is still running: shutting it down");
+                tracing::warn!(
+                    "a node that the recovery declared lost is still running: shutting it down"
+                );
                 further.extend(named);
             }
         }

@@ -86,7 +86,7 @@ pub async fn open_or_replace(
                     if let Err(error) =
                         replace(options, &store, start, &rolled_back.to_string()).await
                     {
-                        tracing::error!(%error, "failed to replace this node after its disk was rolled back");
+                        tracing::error!(%error, "failed to replace a node with a rolled-back disk");
                         return Err(rolled_back);
                     }
                     Ok(KvStore::open_with(data_dir.directory(), store)?)

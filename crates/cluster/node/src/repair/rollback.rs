@@ -57,7 +57,7 @@ const TIMEOUT: Timeout = Timeout::from_secs(3);
 const GHOST: Timeout = Timeout::from_secs(5);
 
 const GOES_ON: &str =
-    "the node goes on, because it has the only replica of some data: later writes are lost";
+    "the node continues because it has the only replica of some data: later writes are lost";
 
 /// How far the logs of the other nodes have come.
 #[derive(Debug, Default)]

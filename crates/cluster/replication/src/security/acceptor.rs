@@ -215,7 +215,9 @@ impl Refusals {
             return;
         }
         if logged.lines.len() > MAX_REFUSALS {
-            return tracing::warn!("more peer connections refused; suppressing these messages for a minute");
+            return tracing::warn!(
+                "more peer connections refused; suppressing these messages for a minute"
+            );
         }
         tracing::warn!("peer connection from {peer} refused: {why}");
     }

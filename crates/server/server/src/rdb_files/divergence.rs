@@ -115,7 +115,10 @@ fn judge(config: &Config, sources: &Sources, role: Role, folder: &Path) -> io::R
     let advice = || further_advice(config, is_seed);
     match decide(files, role, inspection.store()?) {
         Verdict::Continue => {
-            tracing::info!(files = names, "the Redis files have changed: continuing with the existing store");
+            tracing::info!(
+                files = names,
+                "the Redis files have changed: continuing with the existing store"
+            );
             Ok(Fate::Served)
         }
         // The folder of a converted KVS1 store may also have the logs of other programs.

@@ -102,7 +102,10 @@ impl Worker {
             self.server.stats.worker(self.number).waited(kind, wait, 1);
         } else if !is_transaction && !done.reply.is_empty() && !is_one_reply(&done.reply) {
             // As after a command on this thread. The node that ran a forwarded one has checked it.
-            tracing::error!(client = done.client.0, "connection closed: a stored value is malformed");
+            tracing::error!(
+                client = done.client.0,
+                "connection closed: a stored value is malformed"
+            );
             connection.session.close();
             done.reply.clear();
             let protocol = connection.session.protocol();

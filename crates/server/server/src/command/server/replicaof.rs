@@ -94,7 +94,9 @@ fn obey(server: &Arc<Server>, order: Order) -> CommandResult {
     let is_end = matches!(order, Order::End);
     replica::replica_of(server, order)?;
     if is_single && is_end && server.config.follows_at_start() {
-        tracing::warn!("replication will resume at the next startup: remove replicaof, or send CONFIG REWRITE");
+        tracing::warn!(
+            "replication will resume at the next startup: remove replicaof, or send CONFIG REWRITE"
+        );
     }
     Ok(())
 }

@@ -94,7 +94,9 @@ impl Ledger {
     fn switch_on(&self, data: &Data) -> bool {
         match data.open_bookkeeping() {
             Ok(()) => self.is_on.store(true, Ordering::Relaxed),
-            Err(error) => tracing::warn!(%error, "failed to store the replication offset: a restart will require a snapshot"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to store the replication offset: a restart will require a snapshot")
+            }
         }
         self.is_on.load(Ordering::Relaxed)
     }

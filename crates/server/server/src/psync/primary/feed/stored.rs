@@ -114,9 +114,7 @@ impl History {
         if stored.messages.len() as u64 <= self.max_lag {
             stored.messages.extend_from_slice(command);
         } else if !std::mem::replace(&mut stored.has_lost, true) {
-            tracing::warn!(
-                "messages for replicas lost: the change stream is not keeping up"
-            );
+            tracing::warn!("messages for replicas lost: the change stream is not keeping up");
         }
         self.has_news = true;
     }
