@@ -114,7 +114,7 @@ mod for_servers {
     pub use crate::ids::{EntryId, EntryIndex, Position, SegmentId, ShardId, Term};
     pub use crate::log::commit::gathering_time;
     pub use crate::log::misses::{Misses, Waiting, with_longest_record};
-    pub use crate::log::reserve::{Claim, Fullness};
+    pub use crate::log::reserve::{Claim, Fullness, Room};
     pub use crate::log::sections::SectionOf;
     pub use crate::log::segment::ValuePart;
     pub use crate::names::{SEGMENTS, UNFINISHED_COPY, is_store_folder};

@@ -1,12 +1,14 @@
 //! Compaction on a full or nearly full disk. It rewrites segments even if little of them is stale,
 //! until there is enough space or nothing left to free.
 
+use std::time::Duration;
+
 use super::choose::Survey;
 use super::{Compacted, Compactor, Effort};
 use crate::error::{Error, Result};
 use crate::keyspaces::blind;
 use crate::log::Segment;
-use crate::log::reserve::{Claim, Fullness};
+use crate::log::reserve::{Claim, Fullness, REQUEST_TIMEOUT};
 use crate::reclaim;
 use crate::replicated::LockedLogs;
 
@@ -18,6 +20,8 @@ const STALE_PART: u64 = 64;
 const MIN_GARBAGE_WITH_ENTRIES: u64 = 4 << 10;
 /// How often a write makes space, if compaction on another thread takes that space each time.
 const ATTEMPTS: u32 = 4;
+/// Interval at which a write that waits for room measures the disk.
+const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The result of a pass over the segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +70,8 @@ impl Compactor {
     /// Frees space if the disk is nearly full. A store that saves space also keeps some for its
     /// next checkpoint: without one, opening needs memory for all tombstones in the log.
     pub fn keep_space(&self) {
+        // Applying a replicated entry creates garbage without extending a segment.
+        self.segments.reserve.divide(self.segments.shares(0));
         let is_backlogged = || self.segments.reserve.fullness() == Fullness::Backlogged;
         if is_backlogged() {
             // Writers are waiting. After a failure, this is tried again in the next round.
@@ -84,6 +90,26 @@ impl Compactor {
         if !is_enough() {
             // Tried again in the next round.
             let _ = self.make_space(Effort::ForWrites, is_enough);
+        }
+    }
+
+    /// Blocks until the maintenance thread has made room for a write of `bytes`, until it has nothing
+    /// left to free, or until the request expires.
+    pub fn await_room(&self, claim: Claim, bytes: u64) {
+        let reserve = &self.segments.reserve;
+        for _ in 0..REQUEST_TIMEOUT.as_millis() / ROOM_POLL_INTERVAL.as_millis() {
+            reserve.divide(self.segments.shares(0));
+            // A running compaction holds space for its copies even if there is little garbage.
+            let may_free = reserve.is_worth_compacting() || self.maintenance.try_lock().is_none();
+            let is_needed = reserve.current_room().needs_compaction(claim, bytes);
+            if !may_free || !is_needed || self.signals.is_stopping() {
+                return;
+            }
+            if reserve.fullness() != Fullness::Backlogged {
+                reserve.request(claim, bytes);
+                self.signals.wake_maintenance();
+            }
+            std::thread::sleep(ROOM_POLL_INTERVAL);
         }
     }
 

@@ -33,6 +33,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use crate::disk::{Access, Disk, DiskFile};
 use crate::error::{Error, Result};
@@ -53,6 +54,10 @@ pub const TOLERATED_TOMBSTONES: u64 = 256;
 const MAX_MARGIN: u64 = 1 << 30;
 /// Maximum size of the file.
 const CAPACITY: u64 = 1 << 30;
+/// Time after which a [request for room](Reserve::request) expires. Without this limit, garbage that
+/// compaction cannot free would hold up all writers indefinitely. It is shorter than the time after
+/// which a server considers a waiting thread stalled.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How full the disk of a store is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -129,7 +134,7 @@ impl Shares {
 
     /// Returns the space that no remove takes from compaction.
     fn kept_for_compaction(&self, spare: u64) -> u64 {
-        self.compaction.min((spare + self.garbage).saturating_sub(self.manifest) / 2)
+        self.compaction.min(spare.saturating_add(self.garbage).saturating_sub(self.manifest) / 2)
     }
 
     /// Returns how much of the `spare` space a write with this claim must leave.
@@ -168,6 +173,53 @@ impl Shares {
     }
 }
 
+/// A measurement of the disk space that writes can use, whether it is free or reserved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Room {
+    shares: Shares,
+    spare: u64,
+}
+
+impl Room {
+    /// Returns the room of a store whose disk never becomes full.
+    pub fn unlimited() -> Room {
+        Room { shares: Shares::default(), spare: u64::MAX }
+    }
+
+    /// Returns how many bytes a write with this claim can use without waiting for compaction.
+    pub fn now(&self, claim: Claim) -> u64 {
+        self.shares.room(claim, self.spare)
+    }
+
+    /// Estimates how many bytes a write with this claim can use once all garbage has been freed.
+    /// The estimate assumes a complete reserve, because compaction borrows from it while it runs.
+    pub fn after_compaction(&self, claim: Claim) -> u64 {
+        let spare = self.spare.saturating_add(self.shares.garbage).max(self.shares.total());
+        Shares { garbage: 0, ..self.shares }.room(claim, spare)
+    }
+
+    /// Whether a write of `bytes` does not fit now, but is expected to fit after compaction.
+    pub(crate) fn needs_compaction(&self, claim: Claim, bytes: u64) -> bool {
+        self.now(claim) < bytes && bytes <= self.after_compaction(claim)
+    }
+}
+
+/// A write that is being held back until compaction has made room for it.
+#[derive(Clone, Copy, Debug)]
+struct RoomRequest {
+    claim: Claim,
+    bytes: u64,
+    /// When the request expires, by the monotonic clock.
+    until: Duration,
+}
+
+/// The result of the last check of the disk. Its lock is never held during I/O.
+#[derive(Debug, Default)]
+struct LastCheck {
+    room: Option<Room>,
+    unmet_request: Option<RoomRequest>,
+}
+
 /// Whether the reserve released space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Released {
@@ -196,6 +248,7 @@ pub struct Reserve {
     path: PathBuf,
     folder: PathBuf,
     state: Mutex<State>,
+    last_check: Mutex<LastCheck>,
     /// Whether some of the reserve is in use.
     is_short: AtomicBool,
     /// The size of the last refused growth in bytes. 0 after a successful growth.
@@ -211,6 +264,7 @@ impl Reserve {
             path: names.reserve(),
             folder: names.folder().to_owned(),
             state: Mutex::default(),
+            last_check: Mutex::default(),
             is_short: AtomicBool::new(false),
             refused: AtomicU64::new(0),
             is_ample: AtomicBool::new(true),
@@ -219,6 +273,10 @@ impl Reserve {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn last_check(&self) -> MutexGuard<'_, LastCheck> {
+        self.last_check.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sets the shares without changing the file.
@@ -364,13 +422,48 @@ impl Reserve {
             () if free < 3 * margin => Fullness::Nearly,
             () => Fullness::Ample,
         };
-        self.is_ample.store(fullness == Fullness::Ample, Ordering::Release);
+        let room = Room { shares, spare: held.saturating_add(free) };
+        let mut last_check = self.last_check();
+        last_check.room = Some(room);
+        last_check.unmet_request = last_check.unmet_request.filter(|request| {
+            room.needs_compaction(request.claim, request.bytes)
+                && shares.is_worth_compacting(room.spare)
+                && self.disk.monotonic() < request.until
+        });
+        let is_ample = fullness == Fullness::Ample && last_check.unmet_request.is_none();
+        self.is_ample.store(is_ample, Ordering::Release);
         fullness
     }
 
     /// How full the disk is. Asks the file system only if space was not ample at the last check.
     pub fn fullness(&self) -> Fullness {
-        if self.is_ample.load(Ordering::Acquire) { Fullness::Ample } else { self.look() }
+        if self.is_ample.load(Ordering::Acquire) {
+            return Fullness::Ample;
+        }
+        let fullness = self.look();
+        if self.last_check().unmet_request.is_some() { Fullness::Backlogged } else { fullness }
+    }
+
+    /// Returns the room for writes. While space is ample, this reuses the last measurement, which is
+    /// renewed whenever a segment grows.
+    pub fn recent_room(&self) -> Room {
+        let room = self.last_check().room.filter(|_| self.is_ample.load(Ordering::Acquire));
+        room.unwrap_or_else(|| self.current_room())
+    }
+
+    /// Measures the room for writes.
+    pub fn current_room(&self) -> Room {
+        self.look();
+        self.last_check().room.expect("the disk has just been checked")
+    }
+
+    /// Makes [`fullness`](Reserve::fullness) return [`Fullness::Backlogged`] until a write of `bytes`
+    /// fits, so that compaction runs and other writers wait. This replaces any earlier request, and
+    /// has no effect if compaction cannot make enough room.
+    pub fn request(&self, claim: Claim, bytes: u64) {
+        let until = self.disk.monotonic() + REQUEST_TIMEOUT;
+        self.last_check().unmet_request = Some(RoomRequest { claim, bytes, until });
+        self.look();
     }
 
     /// Size of the reserve in bytes.

@@ -16,7 +16,7 @@ use crate::index::{Index, MAX_MARK};
 use crate::keyspaces::blind;
 use crate::keyspaces::key_index::KeyIndex;
 use crate::log::misses::Misses;
-use crate::log::reserve::{Claim, Fullness};
+use crate::log::reserve::{Claim, Fullness, Room};
 use crate::log::sections::SectionOf;
 use crate::options::{Maintenance, Options};
 use crate::reclaim::pin;
@@ -279,6 +279,30 @@ impl KvStore {
     /// Returns how many bytes a write with this claim could use if the disk had no free space.
     pub fn reserved_room(&self, claim: Claim) -> u64 {
         self.contents().segments.reserve.reserved_room(claim)
+    }
+
+    /// Returns the disk space that writes can use. This is cheap enough to call before each write.
+    pub fn room(&self) -> Room {
+        self.contents().segments.reserve.recent_room()
+    }
+
+    /// Asks compaction to make room for a write of `bytes`, without waiting for it. The store is
+    /// [`Fullness::Backlogged`] until the write fits, for two seconds at most. This has no effect if
+    /// there is too little garbage, or no maintenance thread.
+    pub fn request_room(&self, claim: Claim, bytes: u64) {
+        if self.core().options.maintenance == Maintenance::Background {
+            self.contents().segments.reserve.request(claim, bytes);
+            self.hurry_compaction();
+        }
+    }
+
+    /// [Requests room](KvStore::request_room), blocks until the request has ended, and returns whether
+    /// the write fits. The caller must not hold a reader, because compaction waits for readers.
+    pub fn await_room(&self, claim: Claim, bytes: u64) -> bool {
+        if self.core().options.maintenance == Maintenance::Background {
+            self.core().compactor.await_room(claim, bytes);
+        }
+        bytes <= self.contents().segments.reserve.current_room().now(claim)
     }
 
     /// Whether there is space for removes and entries of replicated logs.
