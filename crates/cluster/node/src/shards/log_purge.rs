@@ -141,11 +141,21 @@ impl LogPurger {
     pub(crate) async fn run(mut self) {
         let mut idle = IdleWatch::default();
         while !self.lifetime.is_stopping() {
-            let is_ample = self.context.store.fullness() == Fullness::Ample;
-            self.lifetime.rest(if is_ample { INTERVAL } else { SHORT_INTERVAL }).await;
+            self.rest().await;
             let limits = (self.context.host.policy().log_keep, self.context.store.fullness());
             if !self.lifetime.is_stopping() && idle.is_due(&self.node, limits) {
                 self.purge_once().await;
+            }
+        }
+    }
+
+    /// Waits until the next purge is due. A small volume can fill up within one [`INTERVAL`], so the
+    /// wait ends early when space becomes short.
+    async fn rest(&self) {
+        for _ in 0..INTERVAL.as_millis() / SHORT_INTERVAL.as_millis() {
+            self.lifetime.rest(SHORT_INTERVAL).await;
+            if self.context.store.fullness() != Fullness::Ample {
+                return;
             }
         }
     }
@@ -195,7 +205,9 @@ impl LogPurger {
             let first_kept = self.missed(&group).and_then(|missed| allowance.first_kept(&missed));
             let Some(goal) = short_of(first_kept, goal, &status, most) else { continue };
             // Otherwise a member that is slightly behind would need a snapshot after a failover.
-            let lacked = (keep == 0 && fullness >= Fullness::Tight).then(|| group.first_needed());
+            // Writes that wait for compaction take precedence, because that member may be down.
+            let is_full = (Fullness::Tight..Fullness::Backlogged).contains(&fullness);
+            let lacked = (keep == 0 && is_full).then(|| group.first_needed());
             let Some(goal) = short_of(lacked, goal, &status, most.min(LEAST)) else { continue };
             purges.push(spawn(async move {
                 if let Err(error) = group.purge(EntryIndex(goal)).await {
