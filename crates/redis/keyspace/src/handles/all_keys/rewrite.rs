@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::Data;
-use aryavarth::{Fullness, Keyspace, KvStore, Operation, ScanPosition, Term, WriteBatch};
+use aryavarth::{Claim, Fullness, Keyspace, KvStore, Operation, ScanPosition, Term, WriteBatch};
 use aryavarth_topology::{Database, ShardId, ShardSlots};
 
 use crate::Sender;
@@ -86,9 +86,11 @@ impl Led {
         most: usize,
         write: impl Fn(&Keyspace, &[u8], &mut WriteBatch) -> CommandResult,
     ) -> Result<Option<aryavarth::Error>, CommandError> {
-        let most = most.min(room(&data.store)).min(data.memory_for_writes().max(LONG_WRITE));
+        let most = most.min(data.memory_for_writes().max(LONG_WRITE));
         // The change stream needs room for its records in the same batch.
-        let most = most / if data.change_stream().is_some() { 4 } else { 1 };
+        let divisor = if data.change_stream().is_some() { 4 } else { 1 };
+        let batch_limit = || most.min(room(&data.store)) / divisor;
+        let mut limit = batch_limit();
         let mut charge = data.charge(Sender::Server);
         let mut step = STEP;
         let queues = &data.write_queues;
@@ -118,8 +120,9 @@ impl Led {
                     of_key.clear();
                     write(keyspace, &key, &mut of_key)?;
                     let bytes = of_key.bytes() as usize + of_key.len() * RECORD;
-                    if held + bytes > most {
+                    if held + bytes > limit {
                         self.commit(data, &mut batches)?;
+                        limit = batch_limit();
                         held = 0;
                         charge.end();
                     }
@@ -165,6 +168,9 @@ fn room(store: &KvStore) -> usize {
         Ok(space) if space.fullness > Fullness::Ample => {
             usize::try_from(space.reserved / RESERVED_PART).unwrap_or(usize::MAX).max(MIN_BYTES)
         }
-        _ => usize::MAX,
+        // The tombstones of small keys can exceed even an ample amount of free space.
+        _ => usize::try_from(store.room().now(Claim::Growth) / 2)
+            .unwrap_or(usize::MAX)
+            .max(MIN_BYTES),
     }
 }
