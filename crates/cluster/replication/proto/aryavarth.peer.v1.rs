@@ -138,6 +138,12 @@ pub struct Answer {
     /// A thread or the disk of the node has stopped making progress, so it should not become the leader.
     #[prost(bool, tag = "20")]
     pub stalling: bool,
+    /// Bytes of entries that add data for which the node has room after compaction. Absent if unknown.
+    #[prost(uint64, optional, tag = "21")]
+    pub room_for_growth: ::core::option::Option<u64>,
+    /// Bytes of entries that remove data for which the node has room after compaction. Absent if unknown.
+    #[prost(uint64, optional, tag = "22")]
+    pub room_for_removes: ::core::option::Option<u64>,
     /// An answer without a known body is a refusal.
     #[prost(oneof = "answer::Body", tags = "2, 3, 4, 5, 7, 8, 9, 10")]
     pub body: ::core::option::Option<answer::Body>,

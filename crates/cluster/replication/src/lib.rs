@@ -65,6 +65,7 @@ pub use network::pipe::Messages;
 pub use network::probe::ProbeListener;
 pub use network::traffic::Traffic;
 pub use node::{Node, NodeConfig};
+pub use raft::admission::SpaceReservation;
 pub use raft::apply_gate::RecordsLock;
 pub use raft::backpressure::Backpressure;
 pub use raft::group::key_watch::{KeyWatch, Unwritten};

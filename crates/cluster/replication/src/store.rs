@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use aryavarth::{Claim, Error, Fullness, Result, WriteBatch};
+use aryavarth::{Claim, Error, Fullness, Result, Room, WriteBatch};
 
 use crate::entry_log::{EntryId, EntryLog, ShardId};
 
@@ -91,9 +91,17 @@ pub trait NodeStore: ShardData {
         Fullness::Ample
     }
 
-    /// Returns how many bytes a write with this claim could use if the disk had no free space.
-    fn reserved_room(&self, _claim: Claim) -> u64 {
-        u64::MAX
+    /// Returns the disk space that writes can use.
+    fn room(&self) -> Room {
+        Room::unlimited()
+    }
+
+    /// Asks compaction to make room for a write of `bytes`, without waiting for it.
+    fn request_room(&self, _claim: Claim, _bytes: u64) {}
+
+    /// Blocks while compaction makes room for a write of `bytes`, and returns whether it fits.
+    fn await_room(&self, _claim: Claim, _bytes: u64) -> bool {
+        true
     }
 
     /// The failure after which the store accepts no writes, if any.

@@ -15,13 +15,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use aryavarth::{Claim, Fullness, WriteBatch};
+use aryavarth::{Fullness, WriteBatch};
 use aryavarth_base::clock;
 use aryavarth_node::LocalShards;
-use aryavarth_replication::{Backpressure, Basis, Group, in_place};
+use aryavarth_replication::{Backpressure, Basis, in_place};
 use aryavarth_topology::{CHANGES, Slot};
 use tokio::sync::mpsc;
 
@@ -38,11 +37,6 @@ const TAKEN_AT_ONCE: usize = 1024;
 /// Maximum number of effects that are completed before other tasks of the thread continue.
 const COMPLETED_INLINE: usize = 4096;
 
-/// Typical size of a record besides its key and its value, in bytes.
-const RECORD_OVERHEAD: u64 = 32;
-/// Size of an entry, in bytes, up to which it fits into the margin of [`Group::reserved_room`].
-const SMALL_ENTRY: u64 = 32 << 10;
-
 /// The result of a batch.
 struct Completion {
     batch: BatchId,
@@ -55,8 +49,6 @@ struct Completion {
 #[derive(Clone)]
 pub struct CompletionSender {
     results: mpsc::UnboundedSender<Completion>,
-    /// Bytes of the large entries of all shards that were accepted on a full disk and have no result yet.
-    reserved: Arc<AtomicU64>,
 }
 
 impl CompletionSender {
@@ -96,46 +88,6 @@ impl RaftLog {
     }
 }
 
-/// The part of the reserve that an entry may need until it is appended. Dropping this releases it.
-struct Reservation {
-    total: Arc<AtomicU64>,
-    bytes: u64,
-}
-
-impl Drop for Reservation {
-    fn drop(&mut self) {
-        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
-    }
-}
-
-/// Checks that the replicas have disk space for a batch. The leader must decide this before it creates
-/// an entry, because a replica that cannot append an entry stops. `total` counts the large entries that
-/// were accepted before, and that the disk may not show yet.
-fn reserve_space(
-    group: &Group,
-    Proposed { batch, fullness, .. }: &Proposed,
-    total: &Arc<AtomicU64>,
-) -> Result<Option<Reservation>, BatchError> {
-    if *fullness < Fullness::Tight {
-        return Ok(None);
-    }
-    let claim = batch.claim();
-    if claim == Claim::Growth || (claim == Claim::Update && *fullness == Fullness::Exhausted) {
-        return Err(BatchError::DiskFull);
-    }
-    let mut bytes = batch.bytes() + batch.len() as u64 * RECORD_OVERHEAD;
-    // While compaction copies records, the room is briefly smaller. An append then waits for it.
-    if bytes <= SMALL_ENTRY && *fullness != Fullness::Exhausted {
-        return Ok(None);
-    }
-    let mut reservation = None;
-    if bytes > SMALL_ENTRY {
-        reservation = Some(Reservation { total: Arc::clone(total), bytes });
-        bytes += total.fetch_add(bytes, Ordering::Relaxed);
-    }
-    if bytes <= group.reserved_room(claim) { Ok(reservation) } else { Err(BatchError::DiskFull) }
-}
-
 impl Log for RaftLog {
     fn propose(&self, proposed: &Arc<Proposed>) -> Result<Accepted, BatchError> {
         let local = self.shards.of(self.queue_id.shard());
@@ -145,7 +97,8 @@ impl Log for RaftLog {
         }
         aryavarth::check_effects(&proposed.batch)?;
         let group = local.group().ok_or(BatchError::NotLed)?;
-        let reservation = reserve_space(&group, proposed, &self.completions.reserved)?;
+        let reservation =
+            group.reserve_space(&proposed.batch, proposed.fullness).ok_or(BatchError::DiskFull)?;
         group.check(&proposed.batch)?;
         self.metrics.batch(&proposed.batch);
         let id = self.id(proposed.number);
@@ -215,10 +168,7 @@ impl CompletionTask {
     /// Also returns the sender for results.
     pub fn new() -> (CompletionTask, CompletionSender) {
         let (sender, incoming) = mpsc::unbounded_channel();
-        (
-            CompletionTask { incoming, queues: BTreeMap::new() },
-            CompletionSender { results: sender, reserved: Arc::default() },
-        )
+        (CompletionTask { incoming, queues: BTreeMap::new() }, CompletionSender { results: sender })
     }
 
     /// Runs until all senders are gone.
@@ -280,7 +230,7 @@ async fn sleep_until(moment: Option<Duration>) {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::AtomicBool;
+    use std::sync::atomic::{AtomicBool, Ordering};
 
     use aryavarth::{Effect, KeyspaceNumber};
 

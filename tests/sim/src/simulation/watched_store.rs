@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use aryavarth::disk::sim::SimDisk;
-use aryavarth::{Claim, Error, Fullness, Result, WriteBatch};
+use aryavarth::{Claim, Error, Fullness, Result, Room, WriteBatch};
 use aryavarth_replication::entry_log::{
     EntryIndex, EntryLog, LoggedEntry, NewEntry, ReplicatedState, Term,
 };
@@ -154,8 +154,16 @@ impl NodeStore for WatchedStore {
         self.store.fullness()
     }
 
-    fn reserved_room(&self, claim: Claim) -> u64 {
-        self.store.reserved_room(claim)
+    fn room(&self) -> Room {
+        self.store.room()
+    }
+
+    fn request_room(&self, claim: Claim, bytes: u64) {
+        self.store.request_room(claim, bytes);
+    }
+
+    fn await_room(&self, claim: Claim, bytes: u64) -> bool {
+        self.store.await_room(claim, bytes)
     }
 
     fn failure(&self) -> Option<Error> {

@@ -36,7 +36,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use aryavarth::{
-    Claim, EntryRef, Error, Fullness, KvStore, ReplicatedLog, Result, ScanStatus, SectionOf,
+    Claim, EntryRef, Error, Fullness, KvStore, ReplicatedLog, Result, Room, ScanStatus, SectionOf,
     Sequence, ShardScan, WriteBatch,
 };
 use parking_lot::{Mutex, MutexGuard};
@@ -317,8 +317,16 @@ impl NodeStore for EngineStore {
         self.store.fullness()
     }
 
-    fn reserved_room(&self, claim: Claim) -> u64 {
-        self.store.reserved_room(claim)
+    fn room(&self) -> Room {
+        self.store.room()
+    }
+
+    fn request_room(&self, claim: Claim, bytes: u64) {
+        self.store.request_room(claim, bytes);
+    }
+
+    fn await_room(&self, claim: Claim, bytes: u64) -> bool {
+        self.store.await_room(claim, bytes)
     }
 
     fn failure(&self) -> Option<Error> {

@@ -21,6 +21,7 @@ use crate::entry_log::{EntryId, ShardId};
 use crate::network::pipe::{self, Messages};
 use crate::network::wire;
 use crate::proto::{self, peer_server};
+use crate::raft::disk_space::DiskReport;
 use crate::raft::group::Group;
 use crate::raft::idle::IdleGroups;
 use crate::raft::replica::{Replica, Respond};
@@ -148,7 +149,7 @@ impl Listener {
     }
 
     fn refusal(&self) -> proto::Answer {
-        wire::answer(Response::Refused, self.store.fullness())
+        wire::answer(Response::Refused, DiskReport::of(&*self.store))
     }
 
     async fn serve_link(self, mut parcels: Streaming<proto::Parcel>, answers: Answers) {

@@ -14,6 +14,7 @@ use crate::effects;
 use crate::entry_log::{EntryId, ShardId, Term};
 use crate::proto::{self, answer, request};
 use crate::raft::backlog::Backlog;
+use crate::raft::disk_space::DiskReport;
 use crate::raft::entry::{Entry, Request};
 use crate::raft::membership;
 use crate::security::identity::NodeId;
@@ -173,7 +174,7 @@ fn checksum(id: &proto::EntryId, payload: Option<&proto::entry::Payload>) -> u32
     crc32c::crc32c_append(sum, bytes)
 }
 
-pub(crate) fn answer(answer: Response, fullness: Fullness) -> proto::Answer {
+pub(crate) fn answer(answer: Response, disk: DiskReport) -> proto::Answer {
     let body = match answer {
         Response::Accepted => Some(answer::Body::Accepted(proto::Empty {})),
         Response::Mismatch { retry_after } => {
@@ -188,7 +189,13 @@ pub(crate) fn answer(answer: Response, fullness: Fullness) -> proto::Answer {
         Response::Outdated(term) => Some(answer::Body::Outdated(term.0)),
         Response::Refused | Response::Contradiction(_) => None,
     };
-    proto::Answer { body, fullness: fullness as u32, ..proto::Answer::default() }
+    proto::Answer {
+        body,
+        fullness: disk.fullness as u32,
+        room_for_growth: Some(disk.room_for_growth),
+        room_for_removes: Some(disk.room_for_removes),
+        ..proto::Answer::default()
+    }
 }
 
 pub(crate) fn to_answer(answer: &proto::Answer) -> Response {
@@ -221,6 +228,15 @@ pub(crate) fn to_backlog(backlog: proto::Backlog) -> Backlog {
         time: Duration::from_millis(backlog.millis.into()),
         effect_time: Duration::from_micros(backlog.effect_micros.into()),
         age: Duration::from_millis(backlog.age_millis.into()),
+    }
+}
+
+/// Returns what a follower reports about its disk. Unknown room does not limit the leader.
+pub(crate) fn to_disk_report(answer: &proto::Answer) -> DiskReport {
+    DiskReport {
+        fullness: to_fullness(answer),
+        room_for_growth: answer.room_for_growth.unwrap_or(u64::MAX),
+        room_for_removes: answer.room_for_removes.unwrap_or(u64::MAX),
     }
 }
 
@@ -324,8 +340,10 @@ mod tests {
             Response::Installed(EntryId::new(1, 2)),
             Response::Outdated(Term(7)),
         ] {
-            let sent = answer(before, Fullness::Tight);
-            assert_eq!((to_answer(&sent), to_fullness(&sent)), (before, Fullness::Tight));
+            let disk =
+                DiskReport { fullness: Fullness::Tight, room_for_growth: 0, room_for_removes: 9 };
+            let sent = answer(before, disk);
+            assert_eq!((to_answer(&sent), to_disk_report(&sent)), (before, disk));
         }
     }
 

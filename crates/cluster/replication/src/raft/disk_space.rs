@@ -2,29 +2,83 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aryavarth::Fullness;
+use aryavarth::{Claim, Fullness};
 
 use crate::runtime::Moment;
 use crate::security::identity::NodeId;
+use crate::store::NodeStore;
+
+/// What a node reports about its disk in each answer to a leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DiskReport {
+    pub fullness: Fullness,
+    /// Bytes that fit after compaction without using the reserve.
+    pub room_for_growth: u64,
+    /// Bytes that fit after compaction, including the part of the reserve that removes may use.
+    pub room_for_removes: u64,
+}
+
+impl DiskReport {
+    pub fn of(store: &dyn NodeStore) -> DiskReport {
+        let room = store.room();
+        DiskReport {
+            fullness: store.fullness(),
+            room_for_growth: room.after_compaction(Claim::Growth),
+            room_for_removes: room.after_compaction(Claim::Remove),
+        }
+    }
+
+    fn room(&self, claim: Claim) -> u64 {
+        if claim == Claim::Growth { self.room_for_growth } else { self.room_for_removes }
+    }
+}
 
 /// For each follower, its answer to the newest request, and when that was sent.
 #[derive(Debug, Default)]
-pub(crate) struct DiskSpace(BTreeMap<NodeId, (Moment, Fullness)>);
+pub(crate) struct DiskSpace(BTreeMap<NodeId, (Moment, DiskReport)>);
 
 impl DiskSpace {
     /// `node` reported how full its disk is, in its answer to a request sent at `sent`.
-    pub fn note(&mut self, node: NodeId, sent: Moment, fullness: Fullness) {
-        let newest = self.0.entry(node).or_insert((sent, fullness));
+    pub fn note(&mut self, node: NodeId, sent: Moment, report: DiskReport) {
+        let newest = self.0.entry(node).or_insert((sent, report));
         if newest.0 <= sent {
-            *newest = (sent, fullness);
+            *newest = (sent, report);
         }
+    }
+
+    /// Returns how many bytes of entries `follower` can store after compaction, if it has answered.
+    pub fn room_of(&self, follower: NodeId) -> Option<u64> {
+        self.0.get(&follower).map(|(_, report)| report.room_for_removes)
+    }
+
+    /// Returns how many bytes with this claim a majority of each set of voters can store after
+    /// compaction. The majority is formed from the nodes that have answered since `since`. If there
+    /// are too few of those, the smallest room among them applies.
+    pub fn room(
+        &self,
+        voters: &[BTreeSet<NodeId>],
+        leader: (NodeId, DiskReport),
+        since: Moment,
+        claim: Claim,
+    ) -> u64 {
+        let room = |node: &NodeId| match self.0.get(node) {
+            _ if *node == leader.0 => Some(leader.1.room(claim)),
+            Some((sent, report)) if *sent >= since => Some(report.room(claim)),
+            _ => None,
+        };
+        let of_majority = |set: &BTreeSet<NodeId>| {
+            let mut rooms: Vec<u64> = set.iter().filter_map(room).collect();
+            rooms.sort_unstable();
+            rooms.into_iter().rev().take(set.len() / 2 + 1).min()
+        };
+        voters.iter().filter_map(of_majority).min().unwrap_or(u64::MAX)
     }
 
     /// Whether a majority of each set of voters has ample disk space, by the last answers.
     pub fn is_ample(&self, voters: &[BTreeSet<NodeId>], leader: (NodeId, Fullness)) -> bool {
         let is_ample = |node: &&NodeId| match **node == leader.0 {
             true => leader.1 == Fullness::Ample,
-            false => self.0.get(node).is_none_or(|(_, disk)| *disk == Fullness::Ample),
+            false => self.0.get(node).is_none_or(|(_, disk)| disk.fullness == Fullness::Ample),
         };
         voters.iter().all(|set| set.iter().filter(is_ample).count() * 2 > set.len())
     }
@@ -44,7 +98,7 @@ impl DiskSpace {
     ) -> Fullness {
         let fullness = |node: &NodeId| match self.0.get(node) {
             _ if *node == leader.0 => Some(leader.1),
-            Some((sent, fullness)) => (*sent >= since).then_some(*fullness),
+            Some((sent, report)) => (*sent >= since).then_some(report.fullness),
             None => Some(Fullness::Ample),
         };
         let can_grow = voters.iter().all(|set| {
@@ -66,14 +120,33 @@ mod tests {
 
     use super::*;
 
+    fn report(fullness: Fullness, room: u64) -> DiskReport {
+        DiskReport { fullness, room_for_growth: room, room_for_removes: room + 5 }
+    }
+
+    #[test]
+    fn an_entry_must_fit_on_a_majority_of_responsive_voters() {
+        let start = Moment::now();
+        let later = start + Duration::from_secs(5);
+        let voters = [BTreeSet::from([1, 2, 3].map(NodeId))];
+        let leader = (NodeId(1), report(Fullness::Ample, 300));
+        let mut disks = DiskSpace::default();
+        assert_eq!(disks.room(&voters, leader, start, Claim::Growth), 300);
+        disks.note(NodeId(2), start, report(Fullness::Ample, 200));
+        disks.note(NodeId(3), later, report(Fullness::Ample, 100));
+        assert_eq!(disks.room(&voters, leader, start, Claim::Growth), 200);
+        assert_eq!(disks.room(&voters, leader, start, Claim::Remove), 205);
+        assert_eq!(disks.room(&voters, leader, later, Claim::Growth), 100, "node 2 is silent");
+    }
+
     #[test]
     fn stores_grow_while_a_majority_has_space_and_equal_disks_stop_together() {
         use Fullness::{Ample, Backlogged, Full, Nearly, Tight};
         let start = Moment::now();
         let of_group = |own, others: [Fullness; 2]| {
             let mut disks = DiskSpace::default();
-            disks.note(NodeId(2), start, others[0]);
-            disks.note(NodeId(3), start, others[1]);
+            disks.note(NodeId(2), start, report(others[0], 0));
+            disks.note(NodeId(3), start, report(others[1], 0));
             disks.fullness(&[BTreeSet::from([1, 2, 3].map(NodeId))], (NodeId(1), own), start)
         };
         assert_eq!(of_group(Ample, [Ample, Ample]), Ample);
@@ -90,8 +163,8 @@ mod tests {
             Ample,
             "no follower has answered yet"
         );
-        disks.note(NodeId(2), start, Ample);
-        disks.note(NodeId(3), start + Duration::from_secs(9), Full);
+        disks.note(NodeId(2), start, report(Ample, 0));
+        disks.note(NodeId(3), start + Duration::from_secs(9), report(Full, 0));
         let later = start + Duration::from_secs(5);
         assert_eq!(
             disks.fullness(&three, (NodeId(1), Ample), later),

@@ -9,11 +9,11 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::Fullness;
 use aryavarth_raft::{Idle, Renewal, Time};
 use parking_lot::Mutex;
 
 use crate::entry_log::{EntryId, ShardId};
+use crate::raft::disk_space::DiskReport;
 use crate::raft::lease::SharedLease;
 use crate::raft::state::State;
 use crate::security::identity::NodeId;
@@ -33,7 +33,7 @@ pub(crate) struct IdleGroups(Arc<Mutex<Table>>);
 struct Table {
     groups: BTreeMap<ShardId, (Idle, Arc<SharedLease>)>,
     /// By the last answer of each follower.
-    disks: BTreeMap<NodeId, Fullness>,
+    disks: BTreeMap<NodeId, DiskReport>,
     period: IdlePeriod,
 }
 
@@ -109,8 +109,8 @@ impl IdleGroups {
         stays
     }
 
-    pub fn note_disk(&self, node: NodeId, fullness: Fullness) {
-        self.0.lock().disks.insert(node, fullness);
+    pub fn note_disk(&self, node: NodeId, report: DiskReport) {
+        self.0.lock().disks.insert(node, report);
     }
 
     /// `None` unless this many groups are idle.
@@ -125,8 +125,8 @@ impl Table {
         let (idle, _) = &self.groups[&shard];
         state.raft.absorb(idle);
         for contact in idle.contacts() {
-            if let Some((sent, fullness)) = contact.promised_at.zip(self.disks.get(&contact.node)) {
-                state.disk_space.note(contact.node, sent.into(), *fullness);
+            if let Some((sent, report)) = contact.promised_at.zip(self.disks.get(&contact.node)) {
+                state.disk_space.note(contact.node, sent.into(), *report);
             }
         }
     }

@@ -26,11 +26,13 @@
 //! | `delays.rs` | which followers are too far behind to replace another replica |
 //! | `backpressure.rs` | the pace of writes that a majority can apply |
 //! | `disk_space.rs` | whether a majority has space for more |
+//! | `admission.rs` | a replica accepts only entries for which its disk has room |
 //! | `stepping_down.rs` | a leader with a corrupt log steps down |
 //! | `pledge.rs` | a replica that was removed and added again votes as before |
 //! | `entry.rs` | an entry, and how much work it is |
 //! | `membership.rs`, `vote.rs` | a group's members and a vote, as bytes |
 
+pub(crate) mod admission;
 pub(crate) mod applier;
 pub(crate) mod apply_gate;
 pub(crate) mod backlog;

@@ -80,7 +80,7 @@ impl Renewer {
     ) {
         let accepted = if let Some(answer::Body::Renewed(bits)) = answer.body { bits } else { 0 };
         let now = Moment::now().into();
-        self.idle.note_disk(from, wire::to_fullness(answer));
+        self.idle.note_disk(from, wire::to_disk_report(answer));
         for (place, &(shard, last)) in groups.iter().enumerate() {
             let is_accepted = accepted & (1 << place) != 0;
             if is_accepted && self.idle.renewed((shard, last), from, sent, now) {

@@ -26,8 +26,10 @@ use crate::network::traffic::TrafficCounter;
 use crate::network::wire;
 use crate::node::NodeConfig;
 use crate::proto;
+use crate::raft::admission::{Admission, PendingBytes};
 use crate::raft::apply_gate::Gate;
 use crate::raft::delays::Feedback;
+use crate::raft::disk_space::DiskReport;
 use crate::raft::entry::{Outgoing, Raft, Request, weight};
 use crate::raft::idle::IdleGroups;
 use crate::raft::lease::SharedLease;
@@ -55,6 +57,7 @@ pub(crate) struct NodeContext {
     pub store: Arc<dyn NodeStore>,
     pub syncer: Syncer,
     pub caches: EntryCaches,
+    pub pending_bytes: PendingBytes,
     pub peers: Peers,
     pub traffic: Arc<TrafficCounter>,
     pub timing: Timing,
@@ -77,6 +80,7 @@ impl NodeContext {
             store,
             syncer,
             caches: EntryCaches::default(),
+            pending_bytes: PendingBytes::default(),
             peers,
             traffic: Arc::default(),
             timing: config.timing,
@@ -95,6 +99,7 @@ pub(crate) struct Replica {
     pub log: Arc<dyn EntryLog>,
     pub store: Arc<dyn NodeStore>,
     pub cache: EntryCache,
+    pub admission: Admission,
     pub gate: Arc<Gate>,
     pub marks: Marks,
     /// The promises of earlier replicas on this node.
@@ -142,6 +147,7 @@ impl Replica {
             log,
             store: Arc::clone(&context.store),
             cache: EntryCache::new(&context.caches),
+            admission: Admission::new(&context.pending_bytes),
             gate: Arc::default(),
             marks: Marks::default(),
             transfers: Transfers::default(),
@@ -226,7 +232,7 @@ impl Replica {
             !aryavarth::planted::is_planted(aryavarth::planted::Planted::BacklogNotReported)
         });
         for (answer, respond) in actions.answers {
-            let answer = wire::answer(answer, self.store.fullness());
+            let answer = wire::answer(answer, DiskReport::of(&*self.store));
             let stalling = self.watchdog.is_stalling();
             respond(proto::Answer { backlog, stopping: actions.stopping, stalling, ..answer });
         }
@@ -288,7 +294,11 @@ impl Replica {
         let _ = self.step(|state| {
             state.raft.answered(ticket, answer);
             if let Some(received) = received.filter(|_| answer != Response::Refused) {
-                state.disk_space.note(ticket.to, ticket.sent.into(), wire::to_fullness(&received));
+                state.disk_space.note(
+                    ticket.to,
+                    ticket.sent.into(),
+                    wire::to_disk_report(&received),
+                );
                 let backlog = received.backlog.map(wire::to_backlog);
                 let feedback = Feedback { backlog, bytes, stopping: received.stopping };
                 state.delays.note(&state.raft, ticket.to, feedback, self.timing);
@@ -299,6 +309,18 @@ impl Replica {
 
     /// Processes the request of a peer.
     pub fn receive(self: &Arc<Self>, request: Request, respond: Respond) {
+        let respond: Respond = match &request.body {
+            Body::Append { entries, .. } => {
+                let Some(reservation) = self.admission.admit_entries(&*self.store, entries) else {
+                    return respond(wire::answer(Response::Refused, DiskReport::of(&*self.store)));
+                };
+                Box::new(move |answer| {
+                    drop(reservation);
+                    respond(answer);
+                })
+            }
+            _ => respond,
+        };
         let mut respond = Some(respond);
         let answer = pledge::refusal(&self.pledge, &request).unwrap_or_else(|| {
             let received = self.step(|state| {
@@ -311,7 +333,7 @@ impl Replica {
         self.report_contradiction(answer);
         // The core has not seen the request.
         if let Some(respond) = respond {
-            respond(wire::answer(answer, self.store.fullness()));
+            respond(wire::answer(answer, DiskReport::of(&*self.store)));
         }
     }
 

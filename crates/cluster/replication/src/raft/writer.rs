@@ -206,14 +206,18 @@ impl Writer {
             Delivery::Entries { to, indexes, .. } => (*to, indexes.clone()),
         };
         let indexes = start..end.min(EntryIndex(start.0 + REQUEST_ENTRIES));
-        let cached = self.replica.cache.read(indexes.clone(), REQUEST_BYTES);
+        // A follower refuses a request that does not fit on its disk as a whole, and small records
+        // take several times as much space there as in the request.
+        let room = self.replica.state().disk_space.room_of(to);
+        let max_bytes = room.map_or(REQUEST_BYTES, |room| (room / 8).clamp(1, REQUEST_BYTES));
+        let cached = self.replica.cache.read(indexes.clone(), max_bytes);
         if !cached.is_empty() || indexes.is_empty() {
             return self.send(&delivery, cached).map(|()| None);
         }
         self.reading.insert(to);
         let log = Arc::clone(&self.replica.log);
         Ok(Some(Box::pin(async move {
-            let read = runtime::blocking(move || read_log(log.as_ref(), indexes)).await;
+            let read = runtime::blocking(move || read_log(log.as_ref(), indexes, max_bytes)).await;
             LogRead { to, delivery, entries: read.unwrap_or_else(|error| Err(fenced(error))) }
         })))
     }
@@ -272,8 +276,8 @@ fn stores_values(write: &Write) -> bool {
 }
 
 /// The first entries of a range, at least one.
-fn read_log(log: &dyn EntryLog, indexes: Range<EntryIndex>) -> Result<Vec<Entry>> {
-    let read = log.read(indexes.start.0..indexes.end.0, REQUEST_BYTES)?;
+fn read_log(log: &dyn EntryLog, indexes: Range<EntryIndex>, max_bytes: u64) -> Result<Vec<Entry>> {
+    let read = log.read(indexes.start.0..indexes.end.0, max_bytes)?;
     if read.first().is_none_or(|first| first.id.index != indexes.start) {
         return Err(fenced(format!("entry {} is missing in the log", indexes.start.0)));
     }

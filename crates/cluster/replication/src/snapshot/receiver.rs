@@ -13,6 +13,7 @@ use crate::error::Error;
 use crate::network::listener::Listener;
 use crate::network::wire;
 use crate::proto::{self, snapshot_part};
+use crate::raft::disk_space::DiskReport;
 use crate::raft::replica::Replica;
 use crate::raft::{membership, pledge};
 use crate::runtime;
@@ -36,7 +37,7 @@ impl<S: Stream<Item = Result<proto::SnapshotPart, Status>> + Unpin> Parts for S 
 impl Listener {
     /// Receives one round of a snapshot from a leader.
     pub async fn receive(&self, mut parts: impl Parts) -> Result<proto::Answer, Status> {
-        let reply = |answer| wire::answer(answer, self.store.fullness());
+        let reply = |answer| wire::answer(answer, DiskReport::of(&*self.store));
         let Some(snapshot_part::Part::Head(sent)) = self.next_part(&mut parts).await? else {
             return Err(invalid("the first part of a snapshot must be its header"));
         };

@@ -315,14 +315,40 @@ fn trim_at_once(client: &mut Client) {
 /// space for removes.
 fn read_without_acknowledging(client: &mut Client) {
     fill_stream(client);
+    let value = "x".repeat(2000);
+    let mut fillers = 0..;
     let mut reads = 0;
     while client.stores(&[READ.to_owned()]) {
         reads += 1;
+        // Compaction may free more space after the stream was filled.
+        while client.stores(&[format!("SET more:{} {value}", fillers.next().unwrap())]) {}
         assert!(reads * 50 <= client.number("XLEN key"), "the whole stream is pending");
     }
     assert!(reads > 5, "only {reads} reads");
     assert_eq!(client.number("XACK key group 1 2"), 2);
     client.run("XTRIM key MAXLEN 0");
+    client.await_space();
+}
+
+/// A write that exceeds the free space and the reserve together is refused, and later ones succeed.
+fn write_more_than_fits(client: &mut Client) {
+    assert!(!client.stores(&[format!("SET large {}", "x".repeat(4 << 20))]));
+    assert_eq!(client.number("EXISTS large"), 0);
+    client.await_space();
+}
+
+/// The tombstones of small keys take more space than is free, although the disk is far from full.
+/// `FLUSHALL` writes them in several batches, which a transaction cannot do.
+fn flush_small_keys(client: &mut Client) {
+    for batch in 0..150 {
+        let pairs: String = (0..100).map(|key| format!(" {batch:040}:{key:040} 1")).collect();
+        let lines = [format!("MSET{pairs}")];
+        eventually("the keys are stored", || client.stores(&lines));
+    }
+    assert!(!client.stores(&["MULTI", "FLUSHALL", "EXEC"].map(str::to_owned)));
+    assert_eq!(client.number("DBSIZE"), 15_000);
+    client.run("FLUSHALL");
+    assert_eq!(client.number("DBSIZE"), 0);
     client.await_space();
 }
 
@@ -339,16 +365,22 @@ fn on_single_server(durability: Durability, megabytes: u64, test: impl Fn(&mut C
 
 /// Runs a test on the leader of three nodes with equal disks. No replica may stop.
 fn on_replicated_server(megabytes: u32, test: impl Fn(&mut Client)) {
+    with_replicated_server(megabytes, |client, _, _| test(client));
+}
+
+/// Like [`on_replicated_server`], but also passes the nodes and the number of the leader to the test.
+fn with_replicated_server(megabytes: u32, test: impl Fn(&mut Client, &mut TestCluster, usize)) {
     let cluster = TestCluster::plan(3, None).with(&["--replicated"]);
     let disks: Vec<_> =
         (0..3).map(|node| SmallDisk::mount(&cluster.store(node), megabytes)).collect();
-    let cluster = cluster.begun();
-    let mut client = eventually_some("a node leads", || {
-        let mut clients =
-            (0..3).map(|node| Client(Connection::open(cluster.address(node)).unwrap()));
-        clients.find_map(|mut it| (text(&items(it.run("ROLE"))[0]) == "master").then_some(it))
+    let mut cluster = cluster.begun();
+    let (mut client, leader) = eventually_some("a node leads", || {
+        (0..3).find_map(|node| {
+            let mut client = Client(Connection::open(cluster.address(node)).unwrap());
+            (text(&items(client.run("ROLE"))[0]) == "master").then_some((client, node))
+        })
     });
-    test(&mut client);
+    test(&mut client, &mut cluster, leader);
     for node in 0..3 {
         assert_eq!(cluster.count_in_log(node, "stopped"), 0, "{}", cluster.log(node));
     }
@@ -400,5 +432,33 @@ fn a_collection_that_fills_a_replicated_server_is_trimmed_at_once() {
     on_replicated_server(3, |client| {
         trim_at_once(client);
         read_without_acknowledging(client);
+    });
+}
+
+#[test]
+fn a_single_server_refuses_or_splits_batches_that_exceed_its_disk() {
+    on_single_server(Durability::Os, 3, write_more_than_fits);
+    on_single_server(Durability::Os, 3, flush_small_keys);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_replicated_server_refuses_or_splits_batches_that_exceed_its_disks() {
+    on_replicated_server(3, write_more_than_fits);
+    on_replicated_server(3, flush_small_keys);
+}
+
+/// The entries that the missing follower lacks must not keep the other nodes from compacting.
+#[test]
+#[ignore = "needs root"]
+fn a_full_replicated_server_is_drained_while_a_follower_is_down() {
+    with_replicated_server(3, |client, cluster, leader| {
+        let value = "x".repeat(200);
+        client.fill(|number| format!("SADD key {number}{value}"));
+        cluster.kill((leader + 1) % 3);
+        while client.number("SCARD key") > 0 {
+            client.run("SPOP key 20");
+        }
+        client.await_space();
     });
 }

@@ -25,9 +25,11 @@ use tokio::sync::watch;
 
 use crate::entry_log::{EntryId, EntryIndex, ShardId};
 use crate::error::Result;
+use crate::raft::admission::{SpaceReservation, stored_size};
 use crate::raft::applier;
 use crate::raft::apply_gate::RecordsLock;
 use crate::raft::backpressure::Backpressure;
+use crate::raft::disk_space::DiskReport;
 use crate::raft::replica::{NodeContext, Replica};
 use crate::raft::status::{self, GroupStatus, Leadership};
 use crate::raft::stepping_down::step_down_while_blocked;
@@ -41,6 +43,9 @@ pub use self::reads::ReadPolicy;
 
 /// How long a purge may wait for the disk.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Total size of pending entries, in bytes, that even the smallest reserve can hold. Up to this size,
+/// the [`Fullness`] of the disks decides which claims are accepted.
+const SMALL_ENTRIES: u64 = 32 << 10;
 
 /// A shard's group on this node. Cheap to clone.
 #[derive(Clone)]
@@ -124,10 +129,43 @@ impl Group {
         state.disk_space.fullness(state.raft.members().voter_sets(), own, since)
     }
 
-    /// Returns how many bytes of entries with this claim every replica can be expected to store in its
-    /// reserve. The reserves of the followers are not known exactly, so this leaves a margin.
-    pub fn reserved_room(&self, claim: Claim) -> u64 {
-        self.0.store.reserved_room(claim) / 4 * 3
+    /// On the leader: reserves disk space for `batch`, or returns `None` if the batch must be refused.
+    /// `fullness` is the [state of the disks](Group::fullness) under which its commands were accepted.
+    /// Keep the reservation until the proposal has an outcome.
+    ///
+    /// If the batch fits on this node only after compaction, this blocks for up to two seconds, so
+    /// the caller must not hold a reader of the store.
+    pub fn reserve_space(
+        &self,
+        batch: &WriteBatch,
+        fullness: Fullness,
+    ) -> Option<SpaceReservation> {
+        let claim = batch.claim();
+        let (reservation, total) = self.0.admission.reserve(stored_size(batch));
+        let is_small = total <= SMALL_ENTRIES;
+        let own_claim = match claim {
+            Claim::Growth if fullness >= Fullness::Tight => return None,
+            Claim::Update if fullness == Fullness::Exhausted => return None,
+            // One full disk must not stop the writes, even if it is the leader's.
+            _ if is_small || fullness < Fullness::Tight => Claim::Remove,
+            claim => claim,
+        };
+        // The margin is for the followers, whose room is only an estimate.
+        let needed = total + total / 4;
+        let store = &*self.0.store;
+        if !is_small && !self.majority_has_room(claim, needed) {
+            return None;
+        }
+        let fits = needed <= store.room().now(own_claim)
+            || crate::runtime::in_place(|| store.await_room(own_claim, needed));
+        fits.then_some(reservation)
+    }
+
+    fn majority_has_room(&self, claim: Claim, bytes: u64) -> bool {
+        let own = (self.0.node, DiskReport::of(&*self.0.store));
+        let since = Moment::now() - 2 * self.0.timing.lease();
+        let state = self.0.state();
+        bytes <= state.disk_space.room(state.raft.members().voter_sets(), own, since, claim)
     }
 
     /// On the leader: whether a majority has so much disk space that the stores
