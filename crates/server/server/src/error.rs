@@ -28,6 +28,12 @@ pub enum Error {
     /// Correct the setting `backup-to`.
     #[error("backup-to: {0}")]
     Backups(#[from] aryavarth_backup::Error),
+    /// The backup could not be completed at shutdown: keep the volume, and start the server again.
+    #[error(
+        "the backup in `backup-to` may lack the last writes: {0}; keep the data directory, and start \
+         the server again to complete the backup"
+    )]
+    FinalBackup(aryavarth_backup::Error),
     /// Choose another address, or stop the program that uses it.
     #[error("cannot listen on {address}: {source}")]
     Listen { address: String, source: io::Error },

@@ -57,6 +57,7 @@ pub struct Running {
     committer: JoinHandle<()>,
     queue: Arc<SyncQueue>,
     jobs: Vec<JoinHandle<()>>,
+    backups: Option<backup::Threads>,
     admin: Option<Admin>,
     sentinel: Option<Sentinel>,
     /// Loads the data of a Redis.
@@ -114,8 +115,11 @@ impl Running {
         if let Some(upkeep) = self.server.primary.upkeep.lock().take() {
             upkeep.join().expect("the thread does not panic");
         }
-        let pool_threads = self.server.jobs.stop();
-        for job in self.jobs.into_iter().chain(pool_threads) {
+        for thread in self.server.jobs.stop() {
+            thread.join().expect("jobs do not panic");
+        }
+        let backed_up = self.backups.map_or(Ok(()), |threads| threads.finish(&self.server));
+        for job in self.jobs {
             job.join().expect("jobs do not panic");
         }
         self.server.data.propose_all();
@@ -158,6 +162,7 @@ impl Running {
             Some(why) => Err(why.clone().into()),
             None => {
                 closed?;
+                backed_up.map_err(Error::FinalBackup)?;
                 saved.map_err(|error| {
                     Error::OldData(format!(
                         "the store has all data, but the files for a Redis were not saved: {error}"
@@ -403,9 +408,8 @@ fn launch(
         jobs.push(replica::supervisor::start(&server).map_err(Error::io("start a thread"))?);
     }
     jobs.extend(consumers::start(&server).map_err(Error::io("start a thread"))?);
-    if let Some(destination) = destination {
-        jobs.extend(destination.start(&server).map_err(Error::io("start a thread"))?);
-    }
+    let backups = destination.map(|destination| destination.start(&server)).transpose();
+    let backups = backups.map_err(Error::io("start a thread"))?;
     if let Some(cluster) = &server.cluster {
         admit_clients(cluster, &server.shared, &server.workers, server.data.shutdown());
     }
@@ -421,6 +425,7 @@ fn launch(
         committer,
         queue,
         jobs,
+        backups,
         admin,
         sentinel,
         load: None,
@@ -445,6 +450,7 @@ pub(crate) fn start_private(config: Config, sources: &Sources) -> Result<Running
         committer,
         queue,
         jobs,
+        backups: None,
         admin: None,
         sentinel: None,
         load: None,

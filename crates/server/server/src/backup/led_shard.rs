@@ -14,7 +14,7 @@ use aryavarth_write_path::{QueueId, QueueIds};
 
 use super::{history, settings_of_data};
 use crate::consumers;
-use crate::rdb_files::{Basis, Dump, has_snapshot_ended};
+use crate::rdb_files::{AtShutdown, Basis, Dump, has_snapshot_ended};
 use crate::server::Server;
 
 /// Maximum number of changes that are read at once.
@@ -29,6 +29,8 @@ pub(super) struct LedShard<'s> {
     pub term: Option<Term>,
     /// `None` if the store has no history yet, or cannot be read.
     pub history: Option<String>,
+    /// Whether a shutdown interrupts a full backup of the shard.
+    pub at_shutdown: AtShutdown,
 }
 
 impl<'s> LedShard<'s> {
@@ -38,12 +40,13 @@ impl<'s> LedShard<'s> {
             return Vec::new();
         }
         let history = history::current(&server.data).ok().flatten();
+        let at_shutdown = AtShutdown::Abort;
         let Some(cluster) = &server.cluster else {
-            return vec![LedShard { server, id: ShardId(1), term: None, history }];
+            return vec![LedShard { server, id: ShardId(1), term: None, history, at_shutdown }];
         };
         let led = |id| {
             let term = Some(cluster.shards.of(id).lease()?.term);
-            Some(LedShard { server, id, term, history: history.clone() })
+            Some(LedShard { server, id, term, history: history.clone(), at_shutdown })
         };
         cluster
             .shards
@@ -102,11 +105,12 @@ impl<'s> LedShard<'s> {
         }
         self.make_durable()?;
         pieces.add(0, catalog::replacing_command(&dump.catalog).packed())?;
-        let mut add =
-            |database: Database, command: Command| match self.server.data.shutdown().is_closing() {
-                true => Err(io::Error::other("the server stops")),
-                false => pieces.add(database.0, command.packed()).map_err(io::Error::other),
-            };
+        let is_aborted =
+            || self.at_shutdown == AtShutdown::Abort && self.server.data.shutdown().is_closing();
+        let mut add = |database: Database, command: Command| match is_aborted() {
+            true => Err(io::Error::other("the server stops")),
+            false => pieces.add(database.0, command.packed()).map_err(io::Error::other),
+        };
         let keys = match dump.commands(slots.first..=slots.last, &mut add) {
             Err(error) if has_snapshot_ended(&error) => return Ok(None),
             keys => keys.map_err(|error| error.downcast().unwrap_or_else(|it| self.failed(it)))?,

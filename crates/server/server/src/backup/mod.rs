@@ -8,6 +8,7 @@
 //! There are two threads, so that a long full backup does not delay the log. No client waits for either.
 //! `shard_dump` serves `aryavarth backup`, which writes the same format.
 
+mod final_round;
 mod history;
 mod led_shard;
 pub(crate) mod shard_dump;
@@ -25,7 +26,7 @@ use aryavarth_object_storage::ObjectStorage;
 use aryavarth_settings::{Config, LiveConfig};
 
 use self::led_shard::LedShard;
-use self::shipping::write_logs;
+use self::shipping::{Logs, write_logs};
 use crate::server::Server;
 
 /// The settings that a restore needs to accept all keys.
@@ -70,15 +71,25 @@ impl Destination {
     }
 
     /// Starts the threads. They end with the server.
-    pub fn start(self, server: &Arc<Server>) -> std::io::Result<[JoinHandle<()>; 2]> {
+    pub fn start(self, server: &Arc<Server>) -> std::io::Result<Threads> {
         self.server.get_or_init(|| Arc::downgrade(server));
         let destination = server.backups.destination.get_or_init(|| Arc::new(self));
-        let spawn = |name: &str, run: fn(&Destination, &Server)| {
-            let destination = Arc::clone(destination);
-            let server = Arc::clone(server);
-            Builder::new().name(name.to_owned()).spawn(move || run(&destination, &server))
-        };
-        Ok([spawn("aryavarth-backup", write_logs)?, spawn("aryavarth-full", write_fulls)?])
+        Ok(Threads {
+            logs: destination.spawn("aryavarth-backup", server, write_logs)?,
+            fulls: destination.spawn("aryavarth-full", server, write_fulls)?,
+            destination: Arc::clone(destination),
+        })
+    }
+
+    fn spawn<T: Send + 'static>(
+        self: &Arc<Self>,
+        name: &str,
+        server: &Arc<Server>,
+        run: fn(&Destination, &Server) -> T,
+    ) -> std::io::Result<JoinHandle<T>> {
+        let destination = Arc::clone(self);
+        let server = Arc::clone(server);
+        Builder::new().name(name.to_owned()).spawn(move || run(&destination, &server))
     }
 
     /// The id of this store's history, and all histories in the storage. Blocks.
@@ -86,6 +97,31 @@ impl Destination {
         let server = self.server.get().and_then(Weak::upgrade);
         let own = server.map(|server| history::current(&server.data)).transpose()?.flatten();
         Ok((own, self.archive.histories()?))
+    }
+}
+
+/// The threads that write the backups of a running server.
+pub(crate) struct Threads {
+    destination: Arc<Destination>,
+    logs: JoinHandle<Logs>,
+    fulls: JoinHandle<()>,
+}
+
+impl Threads {
+    /// Joins the threads and runs the [`final_round`]. Must be called after the last reply to a client,
+    /// and before the committer stops.
+    ///
+    /// # Errors
+    /// If the backup of a single server may lack acknowledged writes.
+    pub fn finish(self, server: &Server) -> Result<()> {
+        self.fulls.join().expect("the thread does not panic");
+        let logs = self.logs.join().expect("the thread does not panic");
+        // In a cluster, the next leaders continue. Partly loaded data must not become a backup.
+        if server.cluster.is_some() || server.loading.is_active() {
+            return Ok(());
+        }
+        final_round::run(&self.destination, server, logs)
+            .inspect_err(|error| tracing::error!(%error, "final backup failed"))
     }
 }
 

@@ -30,42 +30,54 @@ struct Shipping {
     is_failing: bool,
 }
 
-pub(super) fn write_logs(destination: &Destination, server: &Server) {
-    let mut logs = BTreeMap::<ShardId, Shipping>::new();
-    let mut round = 0;
-    let mut known_catalog = None;
-    loop {
-        let is_last = server.data.shutdown().is_requested_within(TICK);
-        // In a cluster, the next leaders continue.
-        if is_last && server.cluster.is_some() {
-            return;
-        }
-        forget_lost_shards(&server.backups, server.cluster.as_deref());
-        // Functions get the time of the part that they are written with, so that one is due at once.
-        let catalog = server.catalog.current(&server.data).ok();
-        if catalog.as_ref().map(Arc::as_ptr) != known_catalog.as_ref().map(Arc::as_ptr) {
-            logs.entry(ShardId(1)).or_default().due = Duration::ZERO;
-        }
-        known_catalog = catalog;
+/// The logs of all shards that this server has led.
+#[derive(Default)]
+pub(super) struct Logs {
+    shards: BTreeMap<ShardId, Shipping>,
+    round: u64,
+}
+
+impl Logs {
+    /// Makes the next part of a shard's log due immediately.
+    pub fn make_due(&mut self, shard: ShardId) {
+        self.shards.entry(shard).or_default().due = Duration::ZERO;
+    }
+
+    /// Writes the parts that are due. Failures are recorded in the progress of their shards.
+    pub fn ship_due(&mut self, destination: &Destination, server: &Server) {
         for shard in LedShard::all(server) {
-            let shipping = logs.entry(shard.id).or_default();
+            let shipping = self.shards.entry(shard.id).or_default();
             if (shipping.term, &shipping.history) != (shard.term, &shard.history) {
                 let history = shard.history.clone();
                 *shipping = Shipping { term: shard.term, history, ..Shipping::default() };
             }
-            if is_last || clock::monotonic() >= shipping.due {
+            if clock::monotonic() >= shipping.due {
                 shipping.due = clock::monotonic() + destination.interval;
-                round += 1;
-                shipping.run_round(&destination.archive, &shard, round);
+                self.round += 1;
+                shipping.run_round(&destination.archive, &shard, self.round);
             }
         }
+    }
+}
+
+/// Writes the logs until a shutdown is requested, and returns their state for the final round.
+pub(super) fn write_logs(destination: &Destination, server: &Server) -> Logs {
+    let mut logs = Logs::default();
+    let mut known_catalog = None;
+    while !server.data.shutdown().is_requested_within(TICK) {
+        forget_lost_shards(&server.backups, server.cluster.as_deref());
+        // Functions get the time of the part that they are written with, so that one is due at once.
+        let catalog = server.catalog.current(&server.data).ok();
+        if catalog.as_ref().map(Arc::as_ptr) != known_catalog.as_ref().map(Arc::as_ptr) {
+            logs.make_due(ShardId(1));
+        }
+        known_catalog = catalog;
+        logs.ship_due(destination, server);
         if let Some(member) = server.cluster.as_deref().and_then(|cluster| cluster.member()) {
             member.report_backup_problem(server.backups.problem(&server.config.current()));
         }
-        if is_last {
-            return;
-        }
     }
+    logs
 }
 
 /// Forgets the shards that other nodes lead. Those without a leader still count for the age of the backup.

@@ -22,7 +22,7 @@ pub(crate) struct BackupProgress {
     pub full_error: Mutex<Option<String>>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct ShardProgress {
     /// The history that the other fields are about.
     pub history: Option<String>,

@@ -315,14 +315,44 @@ fn a_full_backup_completes_although_writes_outrun_its_snapshot() {
 
 #[test]
 fn a_graceful_shutdown_writes_the_last_changes() {
+    for awaits_full_backup in [true, false] {
+        let bucket = Bucket::new();
+        let site = TestCluster::plan(1, None);
+        let mut server = site.start_single(0, &["--backup-to", bucket.url, "--backup-lag", "30m"]);
+        if awaits_full_backup {
+            eventually("no full backup", || bucket.path("shard-1/full").exists());
+        }
+        let mut client = connect(&site, 0);
+        expect(&mut client, &[("INCR n", "1")]);
+        let writer = std::thread::spawn(move || {
+            std::iter::from_fn(|| client.ask(&["INCR", "n"]).ok()?.value()).last().unwrap_or(1)
+        });
+        assert_eq!(server.terminate().unwrap().code(), Some(0));
+        let acknowledged = writer.join().unwrap();
+        bucket.inspect(&[], |it| assert!(ask(it, "GET n").parse::<u64>().unwrap() >= acknowledged));
+    }
+}
+
+#[test]
+fn a_shutdown_fails_if_the_last_changes_cannot_be_backed_up() {
     let bucket = Bucket::new();
     let site = TestCluster::plan(1, None);
-    let server = site.start_single(0, &["--backup-to", bucket.url, "--backup-lag", "30m"]);
+    let settings = ["--backup-to", bucket.url, "--backup-lag", "30m"];
+    let mut server = site.start_single(0, &settings);
     eventually("no full backup", || bucket.path("shard-1/full").exists());
+    let log = bucket.path("shard-1/log");
+    let moved = log.with_extension("moved");
+    std::fs::rename(&log, &moved).unwrap();
+    std::fs::write(&log, "").unwrap();
     expect(&mut connect(&site, 0), &[("SET a 1", "OK")]);
-    std::thread::sleep(Duration::from_millis(10));
-    server.signal("-TERM");
-    eventually("the log does not reach the full backup", || bucket.end().is_some());
+    assert_eq!(server.terminate().unwrap().code(), Some(6));
+
+    std::fs::remove_file(&log).unwrap();
+    std::fs::rename(&moved, &log).unwrap();
+    let mut server = site.start_single(0, &settings);
+    expect(&mut connect(&site, 0), &[("GET a", "1")]);
+    eventually("the backup continues", || bucket.end().is_some());
+    assert_eq!(server.terminate().unwrap().code(), Some(0));
     bucket.inspect(&[], |it| expect(it, &[("GET a", "1")]));
 }
 

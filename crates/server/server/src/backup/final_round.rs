@@ -1,0 +1,58 @@
+//! Completes the backup of a single server at shutdown.
+//!
+//! An operator may discard the volume after a clean shutdown, so success must mean that every
+//! acknowledged write can be restored. That requires a full backup, followed by a log without a gap
+//! that ends after the last reply to a client. [`GRACE`](super::GRACE) limits the time for both.
+
+use std::time::Duration;
+
+use aryavarth_backup::{Error, Result, Schedule, upkeep};
+use aryavarth_topology::ShardId;
+
+use super::led_shard::LedShard;
+use super::shipping::Logs;
+use super::state::ShardProgress;
+use super::{Destination, now};
+use crate::rdb_files::AtShutdown;
+use crate::server::Server;
+
+const ONLY_SHARD: ShardId = ShardId(1);
+const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
+/// A schedule that leaves periodic full backups and the removal of old ones to the next start.
+const ONLY_IF_MISSING: Schedule = Schedule { every: FOREVER, keep: FOREVER };
+
+/// Uploads the remaining changes, and a full backup if they could not be restored without one.
+pub(super) fn run(destination: &Destination, server: &Server, mut logs: Logs) -> Result<()> {
+    let mut progress = ship(destination, server, &mut logs)?;
+    if progress.check_at.is_none() {
+        // The round has only begun a new history.
+        progress = ship(destination, server, &mut logs)?;
+    }
+    if progress.has_full {
+        return Ok(());
+    }
+    let history = progress.history.ok_or_else(not_started)?;
+    let archive = destination.archive.history(&history);
+    let shard = LedShard::all(server).pop().ok_or_else(not_started)?;
+    let shard = LedShard { at_shutdown: AtShutdown::Continue, ..shard };
+    upkeep(&archive, &archive.catalog()?, &shard, ONLY_IF_MISSING, now())?;
+    // A full backup can be restored only once the log has reached its timestamp.
+    ship(destination, server, &mut logs).map(drop)
+}
+
+/// Writes one part of the log, and returns the resulting progress.
+fn ship(destination: &Destination, server: &Server, logs: &mut Logs) -> Result<ShardProgress> {
+    // A part covers only the milliseconds that have ended.
+    std::thread::sleep(Duration::from_millis(2));
+    logs.make_due(ONLY_SHARD);
+    logs.ship_due(destination, server);
+    let progress = server.backups.shards.lock().get(&ONLY_SHARD).cloned();
+    match progress.ok_or_else(not_started)? {
+        ShardProgress { error: Some(error), .. } => Err(Error::Server(error)),
+        progress => Ok(progress),
+    }
+}
+
+fn not_started() -> Error {
+    Error::Server("the backup has not started".to_owned())
+}
