@@ -105,14 +105,7 @@ fn judge(config: &Config, sources: &Sources, role: Role, folder: &Path) -> io::R
     }
     let names: Vec<String> = paths.iter().map(|file| file.display().to_string()).collect();
     let names = names.join(", ");
-    // The file from which the store was created has no writes of a Redis that ran in between.
-    let is_seed = role == Role::Single && files <= Files::OfRedis && inspection.are_files_origin();
-    // After a failed save, an entry point may have copied the seed only because the file was missing.
-    let is_reset = is_seed && !outdated_path(config).is_file();
-    if is_reset && config.keep_replaced_data == Switch::No && instances::can_move(folder) {
-        return Ok(Fate::Discarded);
-    }
-    let advice = || further_advice(config, is_seed);
+    let advice = || advice_after_failed_save(config);
     match decide(files, role, inspection.store()?) {
         Verdict::Continue => {
             tracing::info!(
@@ -150,23 +143,16 @@ fn check_last_save(config: &Config, changed: &[PathBuf]) -> Result<(), String> {
     ))
 }
 
-/// Returns what a refusal adds after a failed save, and if the files are the seed of the store.
-fn further_advice(config: &Config, is_seed: bool) -> String {
-    let mut advice = String::new();
-    let outdated = outdated_path(config);
-    if outdated.is_file() {
-        advice += ". If the last save failed for lack of space, a file that was copied here since may \
-                   be incomplete. ";
-        advice += &earlier_store::describe_space(&config.dir);
+/// Returns what a refusal adds if the RDB file was set aside.
+fn advice_after_failed_save(config: &Config) -> String {
+    if !outdated_path(config).is_file() {
+        return String::new();
     }
-    if is_seed {
-        advice += ". The store was created from a file with the same content: if it is meant to replace \
-                   the data at each start, set the variable ARYAVARTH_KEEP_REPLACED_DATA=no";
-        if outdated.is_file() {
-            advice += &format!(", and move {} to another directory", outdated.display());
-        }
-    }
-    advice
+    format!(
+        ". If the last save failed for lack of space, a file that was copied here since may be \
+         incomplete. {}",
+        earlier_store::describe_space(&config.dir)
+    )
 }
 
 fn refusal(files: Files, role: Role, names: &str, folder: &Path) -> String {
@@ -336,7 +322,7 @@ impl Inspection<'_> {
         // The store is not smaller than an RDB file, but may be much smaller than append-only files.
         let dump = dump_path(config);
         let needed = if files.contains(&dump) { dump.metadata()?.len() } else { 0 };
-        earlier_store::check_room(&config.dir, needed).map(|()| Fate::Kept)
+        earlier_store::check_room(&config.dir, self.folder, needed).map(|()| Fate::Kept)
     }
 
     fn files_to_load(&self) -> Vec<PathBuf> {

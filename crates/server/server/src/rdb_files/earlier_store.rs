@@ -47,7 +47,7 @@ fn kept_stores(directory: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Fails with the ways out if no further store may be kept, or if a load that needs at least `needed`
 /// bytes cannot fit beside the present store.
-pub(super) fn check_room(directory: &Path, needed: u64) -> io::Result<()> {
+pub(super) fn check_room(directory: &Path, store: &Path, needed: u64) -> io::Result<()> {
     let kept = kept_stores(directory)?;
     let free = space::free_space(directory);
     let (problem, surplus) = if needed > free {
@@ -67,8 +67,8 @@ pub(super) fn check_room(directory: &Path, needed: u64) -> io::Result<()> {
     Err(io::Error::other(format!(
         "the files of Redis were replaced or removed, but {problem}. The store may have writes that \
          exist nowhere else, so nothing was changed. To keep it and go on, {remedy}. To remove it \
-         instead, as when the data is meant to be replaced at each start, set the variable \
-         ARYAVARTH_KEEP_REPLACED_DATA=no"
+         instead, as an entry point that replaces the data at each start should: {}",
+        removal_command(&[store.to_owned()])
     )))
 }
 

@@ -128,15 +128,15 @@ fn a_seed_after_a_failed_save_replaces_the_data_only_if_the_operator_confirms() 
     allow_saves(path);
     copy_seed();
     let refusal = Service::open_in(path, as_redis(), &[]).err().unwrap().to_string();
-    for part in ["MiB free", "rm -r '", "ARYAVARTH_KEEP_REPLACED_DATA=no"] {
+    for part in ["MiB free", "rm -r '"] {
         assert!(refusal.contains(part), "{refusal}");
     }
     // The setting alone is no confirmation, because the seed may be there only as the file was missing.
     let setting = [("keep-replaced-data", "no")];
     let refusal = Service::open_in(path, as_redis(), &setting).err().unwrap().to_string();
-    assert!(refusal.contains("dump.rdb.outdated to another directory"), "{refusal}");
-    fs::remove_file(path.join("dump.rdb.outdated")).unwrap();
-    let keys = serve(path, &[&["keep-replaced-data", "no"]], &[]);
+    assert!(refusal.contains("segments to another directory"), "{refusal}");
+    fs::remove_dir_all(path.join("segments")).unwrap();
+    let keys = serve(path, &[], &[]);
     assert!(keys.contains("string") && !keys.contains("own"), "{keys}");
 }
 
@@ -296,6 +296,7 @@ fn the_first_load_warns_of_a_volume_that_is_too_small_and_its_advice_works() {
         eventually("a warning only if the save fails", || is_warned() == (keeps == "yes"));
         server.kill();
         if keeps == "yes" {
+            fs::remove_dir_all(path.join("segments")).unwrap();
             fs::remove_file(path.join("dump.rdb.outdated")).unwrap();
         }
     }

@@ -151,6 +151,30 @@ fn a_fourth_store_with_writes_is_replaced_only_if_the_operator_decides() {
 }
 
 #[test]
+fn a_store_is_never_removed_for_a_seed_that_was_only_touched() {
+    let directory = directory(DUMP);
+    let path = directory.path();
+    let options: &[&[&str]] = &[&["keep-replaced-data", "no"]];
+    serve(path, options, &["SET own 1", NOSAVE]);
+    fs::File::open(path.join("dump.rdb")).unwrap().set_modified(SystemTime::now()).unwrap();
+    serve(path, options, &[]);
+    assert!(matches!(&earlier_stores(path)[..], [keys] if keys.contains("own")));
+}
+
+#[test]
+fn an_entry_point_that_removes_the_store_can_load_its_seed_at_every_start() {
+    let directory = directory(&[]);
+    let path = directory.path();
+    for last in [&[][..], &[NOSAVE], &["SAVE", "SET own 2", NOSAVE], &[], &[], &[]] {
+        fs::copy(fixture("dump.rdb"), path.join("dump.rdb")).unwrap();
+        let keys = serve(path, &[], &[&["SET own 1"], last].concat());
+        assert!(keys.contains("string") && !keys.contains("own"), "{keys}");
+        fs::remove_dir_all(path.join("segments")).unwrap();
+    }
+    assert!(earlier_stores(path).is_empty());
+}
+
+#[test]
 fn a_store_is_never_removed_for_a_truncated_file_or_for_its_own_last_save() {
     let directory = directory(&[]);
     let path = directory.path();
