@@ -18,15 +18,13 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
+use aryavarth_diagnostics::known_files::{OUTDATED, mark_manifest, replace};
 use aryavarth_os::files::create_private;
 use aryavarth_settings::{Config, Switch};
 
 use super::found::sync_directory;
-use super::own_files::{self, has_data, keep, replace};
+use super::own_files::{self, has_data, keep};
 
-/// Redis prints this line, and does not start.
-pub(super) const OUTDATED: &str = "OUTDATED: Aryavarth has newer data in this directory. To update these files, start \
-                        aryavarth-server here and stop it with SIGTERM. To lose the newer data, remove this line.\n";
 const ANNOTATION: &str = "#aryavarth:";
 
 pub(crate) struct AppendOnly<'c> {
@@ -92,13 +90,7 @@ impl<'c> AppendOnly<'c> {
     pub fn mark_outdated(&self) -> io::Result<()> {
         fs::create_dir_all(&self.folder)?;
         sync_directory(&self.folder)?;
-        let lines = self.read_manifest()?;
-        if !lines.starts_with(OUTDATED) {
-            let marked = format!("{OUTDATED}{lines}");
-            // A full volume has no room for a new manifest, but the block of the old one has.
-            replace(&self.manifest, &marked)
-                .or_else(|error| overwrite(&self.manifest, &marked).or(Err(error)))?;
-        }
+        mark_manifest(&self.manifest)?;
         let single = &self.before_redis_7;
         if single.is_file() && has_data(single) {
             keep(self.config, std::slice::from_ref(single))?;
@@ -116,13 +108,6 @@ impl<'c> AppendOnly<'c> {
         let file = create_private(&later)?;
         Ok((Renewal { all: self, base, later }, Appended { file, length: 0 }))
     }
-}
-
-/// Replaces the content of an existing file in place by a longer text.
-fn overwrite(path: &Path, text: &str) -> io::Result<()> {
-    let mut file = File::options().write(true).open(path)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()
 }
 
 /// New files under temporary names, which are removed unless they are finished.

@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 
 use aryavarth::disk::OsDisk;
 use aryavarth::{KvStore, SEGMENTS};
+use aryavarth_diagnostics::known_files::OUTDATED;
 use aryavarth_settings::{Config, Sources, Switch};
 use aryavarth_types::append_only::files_of_manifest;
 use rustix::fs::{FlockOperation, flock};
 
-use super::append_only::OUTDATED;
 use super::load::LoadError;
 use super::own_files::is_of_redis;
 use super::{earlier_store, instances};

@@ -25,7 +25,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use aryavarth::Sequence;
-use aryavarth_diagnostics::known_files::KnownFiles;
+use aryavarth_diagnostics::known_files::{KnownFiles, outdated_path_of};
 use aryavarth_diagnostics::rdb_header::Header;
 use aryavarth_os::files::create_private;
 use aryavarth_settings::{Config, Switch};
@@ -46,7 +46,7 @@ pub(super) fn is_placeholder(file: &Path) -> bool {
 
 /// Returns the path that the RDB file has once it is outdated.
 pub(super) fn outdated_path(config: &Config) -> PathBuf {
-    config.dir.join(format!("{}.outdated", config.dbfilename.as_str()))
+    outdated_path_of(&dump_path(config))
 }
 
 /// The RDB file of one store, under either of its names.

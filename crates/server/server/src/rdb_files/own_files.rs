@@ -10,18 +10,20 @@
 )]
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use aryavarth_base::clock;
-use aryavarth_diagnostics::known_files::{HANDOVER, KnownFiles, Relation, digest, fingerprint};
+use aryavarth_diagnostics::known_files::{
+    HANDOVER, KnownFiles, OUTDATED, Relation, digest, fingerprint, replace,
+};
 use aryavarth_diagnostics::rdb_header::{Header, Lineage};
 use aryavarth_os::files::create_private;
 use aryavarth_settings::{Config, Sources, Switch};
 use aryavarth_topology::Mode;
 use parking_lot::Mutex;
 
-use super::append_only::{AppendOnly, OUTDATED, is_appended_here};
+use super::append_only::{AppendOnly, is_appended_here};
 use super::found::sync_directory;
 use super::outdated::outdated_path;
 use super::save::dump_path;
@@ -210,13 +212,4 @@ pub(super) fn copy(file: &Path, target: &Path) -> io::Result<()> {
     let copied = io::copy(&mut File::open(file)?, &mut copy).and_then(|_| copy.sync_all());
     // A part of the file would keep a full volume full.
     copied.inspect_err(|_| drop(fs::remove_file(target)))
-}
-
-pub(super) fn replace(path: &Path, text: &str) -> io::Result<()> {
-    let unfinished = path.with_extension("unfinished");
-    let mut file = create_private(&unfinished)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&unfinished, path)?;
-    sync_directory(path)
 }

@@ -91,8 +91,10 @@ pub(crate) fn prepare(server: &Server) {
     }
     let outdated = outdated_path(&config);
     if !config.save.is_empty() && !path.exists() && outdated.is_file() {
-        let why =
-            format!("{} is missing, as a save before this start did not succeed", path.display());
+        let why = format!(
+            "{} is missing, as the writes before this start were not saved",
+            path.display()
+        );
         server.checkpoints.inherit_failure(why);
         server.checkpoints.request_save();
     }

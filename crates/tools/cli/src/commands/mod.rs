@@ -34,7 +34,7 @@ use std::time::Duration;
 
 use aryavarth::{Create, Durability, KvStore, Maintenance, Options, StoreAccess};
 use aryavarth_client::{Address, NodeAddress};
-use aryavarth_diagnostics::known_files::{HANDOVER, end_handover};
+use aryavarth_diagnostics::known_files::mark_files_outdated;
 
 use crate::arguments::{Arguments, Command, Server};
 use crate::exit::Exit;
@@ -63,6 +63,7 @@ pub struct Context {
     /// The name of the command.
     command: &'static str,
     server: Server,
+    style: Style,
 }
 
 impl Context {
@@ -143,12 +144,27 @@ impl Context {
         let options = self.reading().create(create).maintenance(maintenance);
         let store = KvStore::open_with(directory, options)?;
         self.refuse_to_write_alone(&store)?;
+        let selected = self.select(store)?;
         if self.may_write() {
-            interrupt_changes(&store)?;
-            end_handover(directory)
-                .map_err(|error| Failure::file("remove", &directory.join(HANDOVER), &error))?;
+            self.mark_files_outdated(directory)?;
+            interrupt_changes(&selected.store)?;
         }
-        self.select(store)
+        Ok(selected)
+    }
+
+    /// Marks the files for a Redis in `directory`, which will lack this command's writes, and warns.
+    fn mark_files_outdated(&self, directory: &Path) -> Result<()> {
+        let marked = mark_files_outdated(directory)
+            .map_err(|error| Failure::file("mark the files for a Redis in", directory, &error))?;
+        for file in marked {
+            let text = format!(
+                "{} is now marked as outdated, because this command does not update it: to save the \
+                 data again, start the server and stop it with SHUTDOWN SAVE",
+                file.display()
+            );
+            crate::failure::warn(self.style, Exit::Io, &text);
+        }
+        Ok(())
     }
 
     /// Uses the keyspace that the user named. Fails with [`Exit::NotFound`] if there is none.
@@ -219,6 +235,7 @@ pub fn run(arguments: Arguments, output: &mut Output) -> Result<()> {
         keyspace: arguments.keyspace,
         command: arguments.command.name(),
         server: arguments.server,
+        style: output.style(),
     };
     if let Location::Server(endpoint) = &context.location {
         refuse_database(&endpoint.address, &arguments.command)?;

@@ -351,6 +351,36 @@ fn a_server_starts_beside_the_rdb_file_that_was_imported() {
 }
 
 #[test]
+fn an_offline_write_marks_the_files_for_a_redis_as_outdated() {
+    let place = Place::new();
+    let serve_and_count = || {
+        let (server, mut client, _) = serve_with(&place, &["--appendonly", "yes"]);
+        let keys = run(&mut client, "DBSIZE").value();
+        assert_eq!(server.terminate(), Some(0));
+        keys
+    };
+    let assert_outdated = |expected: bool| {
+        assert_eq!(place.path("store/dump.rdb").exists(), !expected);
+        assert_eq!(place.path("store/dump.rdb.outdated").exists(), expected);
+        let manifest = fs::read(place.path("store/appendonlydir/appendonly.aof.manifest")).unwrap();
+        assert_eq!(manifest.starts_with(b"OUTDATED"), expected);
+    };
+    place.write("b.tsv", "b\t2\n");
+    serve_and_count();
+    for (write, keys) in [(&["set", "a", "1"][..], 1), (&["import", "b.tsv"], 2), (&["rm", "a"], 1)]
+    {
+        place.text(&["count"]);
+        assert_outdated(false);
+        place.run(write).success().stderr(contains("dump.rdb.outdated"));
+        assert_outdated(true);
+        assert_eq!(serve_and_count(), Some(keys));
+    }
+    place.write("store/dump.rdb", "a file that an operator has put back");
+    place.run(&["set", "c", "3"]).success();
+    assert!(place.path("store/dump.rdb").exists());
+}
+
+#[test]
 fn each_way_out_keeps_everything() {
     check_all_ways(&[Size::Small, Size::Large]);
 }

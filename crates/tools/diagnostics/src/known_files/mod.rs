@@ -6,6 +6,7 @@
 //! each file. They count only while the store has its `Place`.
 #![allow(clippy::disallowed_methods, reason = "the engine does not know these files")]
 
+mod outdated;
 mod stamp;
 
 use std::fs::{self, File};
@@ -18,6 +19,7 @@ use aryavarth::disk::OsDisk;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
+pub use self::outdated::{OUTDATED, mark_files_outdated, mark_manifest, outdated_path_of};
 use self::stamp::{Inode, Stamp};
 use crate::rdb_header::Header;
 
@@ -346,10 +348,10 @@ impl KnownFiles {
             return Ok(());
         }
         if !self.is_in_place() {
-            self.create(ANCHOR)?.sync_all()?;
+            create(&self.folder.join(ANCHOR))?.sync_all()?;
         }
         let unfinished = format!("{LIST}.new");
-        let mut file = self.create(&unfinished)?;
+        let mut file = create(&self.folder.join(&unfinished))?;
         self.list.place = Place::of(&self.directory, &self.folder, &unfinished);
         file.write_all(&serde_json::to_vec(&self.list)?)?;
         file.sync_all()?;
@@ -359,13 +361,26 @@ impl KnownFiles {
         self.is_in_place = true;
         Ok(())
     }
+}
 
-    fn create(&self, name: &str) -> io::Result<File> {
-        let path = self.folder.join(name);
-        // It may not exist. Otherwise the next call reports the error.
-        let _ = fs::remove_file(&path);
-        File::options().write(true).create_new(true).mode(0o600).open(path)
-    }
+fn create(path: &Path) -> io::Result<File> {
+    // It may not exist. Otherwise the next call reports the error.
+    let _ = fs::remove_file(path);
+    File::options().write(true).create_new(true).mode(0o600).open(path)
+}
+
+/// Replaces the content of a small file atomically and durably.
+pub fn replace(path: &Path, text: &str) -> io::Result<()> {
+    let unfinished = path.with_extension("unfinished");
+    let mut file = create(&unfinished)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&unfinished, path)?;
+    sync_parent(path)
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    File::open(path.with_file_name("."))?.sync_all()
 }
 
 /// Called before a write to the store in `directory`. The files for a Redis then lack data, so a

@@ -1,0 +1,92 @@
+//! Marks the files for a Redis as outdated, so that neither a Redis nor a backup script mistakes them
+//! for the data. An RDB file is renamed, and a manifest of append-only files gets an invalid first line.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+
+use super::{HANDOVER, KnownFiles, Relation, end_handover, replace, sync_parent};
+
+/// Redis prints this line, and does not start.
+pub const OUTDATED: &str = "OUTDATED: Aryavarth has newer data in this directory. To update these files, start \
+                        aryavarth-server here and stop it with SIGTERM. To lose the newer data, remove this line.\n";
+
+/// Returns the path that an RDB file has once it is outdated.
+pub fn outdated_path_of(file: &Path) -> PathBuf {
+    let mut path = file.as_os_str().to_owned();
+    path.push(".outdated");
+    path.into()
+}
+
+/// Makes a Redis refuse a manifest, which is created if necessary. Returns whether it was changed.
+pub fn mark_manifest(manifest: &Path) -> io::Result<bool> {
+    let lines = match fs::read_to_string(manifest) {
+        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+        read => read?,
+    };
+    if lines.starts_with(OUTDATED) {
+        return Ok(false);
+    }
+    let marked = format!("{OUTDATED}{lines}");
+    // A full volume has no room for a new manifest, but the block of the old one has.
+    replace(manifest, &marked).or_else(|error| overwrite(manifest, &marked).or(Err(error)))?;
+    Ok(true)
+}
+
+/// Replaces the content of an existing file in place by a longer text.
+fn overwrite(path: &Path, text: &str) -> io::Result<()> {
+    let mut file = File::options().write(true).open(path)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()
+}
+
+/// Marks the files that the last server left in `directory`, before the store is written without a
+/// server. Returns the present paths of the marked files. The caller must have locked the store.
+///
+/// Files that an operator has put there since are left alone, because the next start decides on them.
+pub fn mark_files_outdated(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut known = KnownFiles::read(directory)?;
+    let handover = fs::read_to_string(directory.join(HANDOVER)).unwrap_or_default();
+    end_handover(directory)?;
+    let mut marked = Vec::new();
+    for entry in &known.list.entries {
+        let file = directory.join(&entry.name);
+        let has_all_data = handover.lines().last() == Some(entry.fingerprint.as_str());
+        let is_put_back =
+            known.entry(&file) != Some(entry) || known.is_rewritten(&file) && !has_all_data;
+        if is_put_back || entry.relation == Relation::Ignored {
+            continue;
+        }
+        if known.names().iter().any(|names| entry.name == Path::new(&names.rdb)) {
+            marked.push(set_aside(&file, entry.may_be_backup)?);
+        } else if let Some(manifest) = manifest_of(&file)
+            && mark_manifest(&manifest)?
+        {
+            marked.push(manifest);
+        }
+    }
+    if !marked.is_empty() {
+        // Otherwise the next start would assume that the operator has removed the RDB file.
+        known.forget_missing();
+        known.write()?;
+    }
+    Ok(marked)
+}
+
+/// Renames an RDB file without replacing another one, and returns its new path. A file that
+/// `must_be_kept` gets a numbered name, because the next save removes the one without a number.
+fn set_aside(file: &Path, must_be_kept: bool) -> io::Result<PathBuf> {
+    let usual = outdated_path_of(file);
+    let numbered = (1..u64::MAX).map(|number| usual.with_extension(format!("outdated.{number}")));
+    let mut paths = (!must_be_kept).then(|| usual.clone()).into_iter().chain(numbered);
+    let target = paths.find(|path| !path.exists()).expect("a directory has fewer names");
+    fs::rename(file, &target)?;
+    sync_parent(&target)?;
+    Ok(target)
+}
+
+/// Returns the existing manifest of an append-only file such as `appendonly.aof.1.base.rdb`.
+fn manifest_of(file: &Path) -> Option<PathBuf> {
+    let name = file.file_name()?.to_str()?.rsplitn(4, '.').nth(3)?;
+    Some(file.with_file_name(format!("{name}.manifest"))).filter(|manifest| manifest.is_file())
+}
