@@ -18,6 +18,9 @@ pub(super) const UNSIGNED: u64 = 2;
 pub(super) const FLOAT: u64 = 3;
 pub(super) const DOUBLE: u64 = 4;
 pub(super) const STRING: u64 = 5;
+/// Stands for a string that was moved to a temporary file, and is followed by its length. Only
+/// [`read_spooled`] accepts this kind, which no file or payload may contain.
+pub(super) const SPOOLED: u64 = 63;
 
 /// The letters of names, each of which has 6 bits.
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
@@ -41,11 +44,13 @@ pub struct ModuleReader<'r, 'a> {
     reader: &'r mut Reader<'a>,
     version: u16,
     body: Vec<u8>,
+    /// The total length of the [`SPOOLED`] strings so far. `None` if they are not allowed.
+    spooled: Option<usize>,
 }
 
 impl<'r, 'a> ModuleReader<'r, 'a> {
     pub(super) fn new(id: u64, reader: &'r mut Reader<'a>) -> ModuleReader<'r, 'a> {
-        ModuleReader { reader, version: version(id), body: Vec::new() }
+        ModuleReader { reader, version: version(id), body: Vec::new(), spooled: None }
     }
 
     /// The version of the type that the writer had.
@@ -72,7 +77,15 @@ impl<'r, 'a> ModuleReader<'r, 'a> {
 
     /// Appends a string to the body, and returns its length.
     pub fn body(&mut self) -> Option<usize> {
-        let bytes = self.string()?;
+        let bytes = match (self.reader.length()?, &mut self.spooled) {
+            (STRING, _) => self.reader.string()?,
+            (SPOOLED, Some(total)) => {
+                let length = usize::try_from(self.reader.length()?).ok()?;
+                *total += length;
+                return Some(length);
+            }
+            _ => return None,
+        };
         // The reader has charged only for the first copy.
         self.reader.charge(bytes.len())?;
         self.body.reserve_exact(bytes.len());
@@ -127,6 +140,18 @@ pub(super) fn read(id: u64, reader: &mut Reader<'_>) -> Option<ModuleValue> {
     let state = (module_type.functions().read_rdb)(&mut fields)?;
     fields.end()?;
     ModuleValue::new(module_type, state, fields.body)
+}
+
+/// Reads a value whose last strings are [`SPOOLED`]. Returns its validated state, the part of its body
+/// that precedes those strings, and the length of the whole body.
+pub(super) fn read_spooled(id: u64, reader: &mut Reader<'_>) -> Option<(Vec<u8>, Vec<u8>, usize)> {
+    let module_type = known(id)?;
+    let mut fields = ModuleReader { spooled: Some(0), ..ModuleReader::new(id, reader) };
+    let state = (module_type.functions().read_rdb)(&mut fields)?;
+    fields.end()?;
+    let body_length = fields.body.len() + fields.spooled?;
+    let is_valid = Header { module_type, body_length, state: &state }.is_valid();
+    is_valid.then_some((state, fields.body, body_length))
 }
 
 /// The fields of a value with a [valid](Header::is_valid) header.

@@ -183,6 +183,9 @@ fn convert(item: Item) -> Result<Vec<Command>, String> {
         Item::Entry(entry) if entry.value == rdb::Value::Invalid(Defect::Empty) => {
             return Ok(Vec::new());
         }
+        Item::Entry(entry) if matches!(entry.value, rdb::Value::Commands(_)) => {
+            return append(*entry);
+        }
         Item::Entry(entry) => restore(*entry),
         Item::Index(index) => super::indexes::command(&index),
         Item::Unsupported(data @ Unsupported::SearchIndexes { .. }) => {
@@ -194,7 +197,9 @@ fn convert(item: Item) -> Result<Vec<Command>, String> {
 }
 
 fn append(Entry { key, value, expires_at }: Entry) -> Result<Vec<Command>, String> {
+    let expire = expires_at.map(|at| cmd("PEXPIREAT").arg(&key).number(at));
     let (piece, offset) = match value {
+        rdb::Value::Commands(commands) => return Ok(commands.into_iter().chain(expire).collect()),
         rdb::Value::Substring { offset, bytes } => (rdb::Object::String(bytes), offset),
         value => (object_of(&key, value)?, 0),
     };
@@ -209,7 +214,7 @@ fn append(Entry { key, value, expires_at }: Entry) -> Result<Vec<Command>, Strin
     {
         commands.push(dump::set_counters(&key, stream));
     }
-    commands.extend(expires_at.map(|at| cmd("PEXPIREAT").arg(&key).number(at)));
+    commands.extend(expire);
     Ok(commands)
 }
 
@@ -227,7 +232,7 @@ fn object_of(key: &[u8], value: rdb::Value) -> Result<rdb::Object, String> {
             "has a value that is too long, or needs more than a third of the memory".to_owned()
         }
         rdb::Value::Invalid(defect) => format!("has an invalid value: {defect}"),
-        rdb::Value::Malformed | rdb::Value::Substring { .. } => {
+        rdb::Value::Malformed | rdb::Value::Substring { .. } | rdb::Value::Commands(_) => {
             "has a corrupt or invalid value".to_owned()
         }
     };
@@ -245,7 +250,10 @@ pub(crate) fn first_error(reply: &Value) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use aryavarth_types::bloom::{Bloom, Parameters};
+    use aryavarth_types::module::{DataType, ModuleValue};
     use aryavarth_types::rdb::{Field, Object, RdbReader};
+    use aryavarth_types::types::ModuleType;
 
     use super::*;
 
@@ -323,6 +331,21 @@ mod tests {
         }
         assert!(loaded == string);
         assert_eq!(last.join(&b' '), format!("PEXPIREAT k {DEADLINE}").as_bytes());
+    }
+
+    #[test]
+    fn a_filter_that_is_too_long_for_one_value_is_loaded_in_pieces() {
+        let filter = Bloom::new(Parameters { capacity: 10_000, ..Parameters::default() }).unwrap();
+        let mut body = vec![0; filter.body_length()];
+        body[filter.body_length() / 2] = 1;
+        let value = ModuleValue::new(ModuleType::of::<Bloom>(), filter.encode(), body.clone());
+        let commands = commands_of(&Object::Module(value.unwrap()));
+        let [delete, create, fill, expire] = &commands[..] else { panic!("{}", commands.len()) };
+        assert_eq!(delete.join(&b' '), b"DEL k");
+        assert_eq!(create[3], filter.encode());
+        let end = str::from_utf8(&fill[2]).unwrap().parse::<usize>().unwrap() - 1;
+        assert!(fill[3].contains(&1) && body[..end].ends_with(&fill[3]));
+        assert_eq!(expire.join(&b' '), format!("PEXPIREAT k {DEADLINE}").as_bytes());
     }
 
     #[test]

@@ -34,7 +34,10 @@ impl RecentKeys {
             Item::Entry(entry) => self.unsent.push((offset, (self.database, entry.key.clone()))),
             Item::More(piece) => {
                 let key = (self.database, piece.key.clone());
-                if !matches!(piece.value, Value::Object(_) | Value::Substring { .. }) {
+                if !matches!(
+                    piece.value,
+                    Value::Object(_) | Value::Substring { .. } | Value::Commands(_)
+                ) {
                     self.failed.insert(key.clone());
                 }
                 self.in_pieces.insert(key.clone());

@@ -95,6 +95,37 @@ fn a_shutdown_saves_more_data_than_the_container_has_memory() {
     assert!(saved.len() > 100_000_000, "{}", saved.len());
 }
 
+/// Saves the data, and starts a server that has only the RDB file.
+fn reload(container: &Container, server: TestServer) -> TestServer {
+    server.client().call(&[b"SAVE"]);
+    server.kill();
+    std::fs::remove_dir_all(container.directory.path().join("segments")).unwrap();
+    let server = container.start(&[]);
+    eventually("the load", || server.client().info("loading") == "0");
+    server
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_filter_that_exceeds_the_container_is_saved_and_loaded() {
+    let container = Container::new();
+    let server = container.start(&[]);
+    let mut client = server.client();
+    // The first layer has 2 kB, and the second one about 70 MB.
+    client.call(&[b"BF.RESERVE", b"filter", b"0.01", b"1500", b"EXPANSION", b"30000"]);
+    let items: Vec<String> = (0..2000).map(|number| number.to_string()).collect();
+    let with_items = |command: &'static str| -> Vec<&str> {
+        [command, "filter"].into_iter().chain(items.iter().map(String::as_str)).collect()
+    };
+    assert!(!client.ask(&with_items("BF.MADD")).unwrap().has_error());
+    client.call(&[b"EXPIRE", b"filter", b"9000"]);
+    let reads =
+        [with_items("BF.MEXISTS"), vec!["BF.INFO", "filter"], vec!["PEXPIRETIME", "filter"]];
+    let read = |server: &TestServer| reads.each_ref().map(|it| server.client().ask(it).unwrap());
+    let before = read(&server);
+    assert!(read(&reload(&container, server)) == before);
+}
+
 #[test]
 #[ignore = "needs root"]
 fn a_cache_of_short_items_survives_in_its_container() {

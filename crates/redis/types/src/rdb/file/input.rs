@@ -88,7 +88,7 @@ impl<R: BufRead> Input<R> {
         self.read(length, |_| {})
     }
 
-    fn fill(&mut self, bytes: &mut [u8]) -> Result<(), RdbError> {
+    pub(super) fn fill(&mut self, bytes: &mut [u8]) -> Result<(), RdbError> {
         let mut end = 0;
         self.read(bytes.len() as u64, |part| {
             bytes[end..end + part.len()].copy_from_slice(part);

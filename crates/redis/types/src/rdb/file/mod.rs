@@ -14,6 +14,7 @@
 mod extent;
 mod input;
 mod module;
+mod module_pieces;
 mod pieces;
 mod search;
 mod stream_pieces;
@@ -25,8 +26,11 @@ use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, BufRead};
 
+use aryavarth_resp::Command;
+
 use self::extent::{N, Part, pass};
 use self::input::Input;
+use self::module_pieces::RestOfBody;
 use self::pieces::Rest;
 use self::stream_pieces::SpooledStream;
 use self::string_pieces::RestOfString;
@@ -121,6 +125,8 @@ pub enum Value {
         offset: u64,
         bytes: Vec<u8>,
     },
+    /// A piece of a large value of a module type, as the commands that store it.
+    Commands(Vec<Command>),
     /// A value of a type that only Redis has, with its name, such as `array` or `TSDB-TYPE`.
     Unsupported(String),
     TooLong,
@@ -131,6 +137,12 @@ pub enum Value {
 }
 
 impl Value {
+    /// Describes a value with intact fields that the module type `id` does not accept. Another release
+    /// of the module has probably written it.
+    fn in_other_encoding(id: u64) -> Value {
+        Value::Unsupported(format!("{} in another encoding", super::module::name(id)))
+    }
+
     fn validated(object: Object) -> Value {
         validity::check(&object).map_or_else(Value::Invalid, |()| Value::Object(object))
     }
@@ -179,6 +191,7 @@ pub struct RdbReader<R> {
     /// The collection whose next piece follows.
     rest: Option<Rest>,
     rest_of_string: Option<RestOfString>,
+    rest_of_body: Option<RestOfBody>,
     spooled: Option<Box<SpooledStream>>,
     has_ended: bool,
 }
@@ -218,6 +231,7 @@ impl<R: BufRead> RdbReader<R> {
             create_spool: None,
             rest: None,
             rest_of_string: None,
+            rest_of_body: None,
             spooled: None,
             has_ended: false,
         })
@@ -289,6 +303,9 @@ impl<R: BufRead> RdbReader<R> {
         }
         if let Some(rest) = self.rest_of_string.take() {
             return Ok(Some(Item::More(Box::new(self.next_string_piece(rest)?))));
+        }
+        if let Some(rest) = self.rest_of_body.take() {
+            return Ok(Some(Item::More(Box::new(self.next_module_piece(rest)?))));
         }
         if let Some(spooled) = self.spooled.take() {
             return Ok(Some(Item::More(Box::new(self.later_stream_piece(spooled)?))));
@@ -380,7 +397,15 @@ impl<R: BufRead> RdbReader<R> {
         expires_at: Option<u64>,
     ) -> Result<Entry, RdbError> {
         if number == read::kind::MODULE {
-            return Ok(Entry { key: self.string()?, value: self.module_value()?, expires_at });
+            let key = self.string()?;
+            let id = self.input.length()?;
+            if self.create_spool.is_some()
+                && let Some(module_type) = super::module::known(id)
+                && let Some(loader) = module_type.functions().loader
+            {
+                return self.first_module_piece((key, expires_at), id, (module_type, loader));
+            }
+            return Ok(Entry { key, value: self.module_value(id)?, expires_at });
         }
         if number == ARRAY && self.dialect == Dialect::Redis {
             let key = self.string()?;
@@ -394,8 +419,7 @@ impl<R: BufRead> RdbReader<R> {
         self.first_piece((key, expires_at), kind, parts)
     }
 
-    fn module_value(&mut self) -> Result<Value, RdbError> {
-        let id = self.input.length()?;
+    fn module_value(&mut self, id: u64) -> Result<Value, RdbError> {
         let name = super::module::name(id);
         if super::module::known(id).is_none() {
             return module::pass(&mut self.input).map(|_| Value::Unsupported(name));
@@ -403,8 +427,7 @@ impl<R: BufRead> RdbReader<R> {
         self.input.keep(self.longest);
         module::pass(&mut self.input)?;
         Ok(match self.kept_value(|reader| super::module::read(id, reader).map(Object::Module)) {
-            // Its fields are intact, so another release of the module has probably written it.
-            Value::Malformed => Value::Unsupported(format!("{name} in another encoding")),
+            Value::Malformed => Value::in_other_encoding(id),
             value => value,
         })
     }

@@ -53,8 +53,7 @@ impl<R: BufRead> RdbReader<R> {
         parts: &'static [Part],
     ) -> Result<Entry, RdbError> {
         let has_pieces = self.create_spool.is_some();
-        let bytes = (self.longest as u64 / PART_OF_LONGEST).min(self.memory / PART_OF_MEMORY);
-        let size = Size { bytes, elements: self.memory / ELEMENT_MEMORY };
+        let size = Size { bytes: self.longest_whole(), elements: self.memory / ELEMENT_MEMORY };
         if let Some(layout) = Layout::of(kind).filter(|_| has_pieces) {
             return self.first_stream_piece((key, expires_at), (kind, layout), &parts[1..], size);
         }
@@ -79,6 +78,11 @@ impl<R: BufRead> RdbReader<R> {
 
     pub(super) fn later_piece(&mut self, rest: Rest) -> Result<Entry, RdbError> {
         self.piece(rest, self.later_size())
+    }
+
+    /// Returns the number of bytes above which a value is read in pieces.
+    pub(super) fn longest_whole(&self) -> u64 {
+        (self.longest as u64 / PART_OF_LONGEST).min(self.memory / PART_OF_MEMORY)
     }
 
     pub(super) fn later_size(&self) -> Size {

@@ -203,7 +203,9 @@ impl Loader<'_, '_> {
         }
         let packed = match value {
             Value::Object(object) => types::pack(object),
-            Value::Malformed | Value::Substring { .. } => Err(Defect::Malformed),
+            Value::Malformed | Value::Substring { .. } | Value::Commands(_) => {
+                Err(Defect::Malformed)
+            }
             // Old releases of Redis have saved empty collections, which Redis skips as well.
             Value::Invalid(Defect::Empty) => return Ok(()),
             Value::Invalid(defect) => Err(defect),

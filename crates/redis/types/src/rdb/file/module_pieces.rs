@@ -1,0 +1,179 @@
+//! Reads a value of a module type that has a [`Loader`], such as a Bloom filter, in pieces of bounded size.
+//!
+//! ```text
+//!  file     numbers │ string │ numbers │ string │ numbers
+//!  pieces   Entry: creates the key │ More: fills the body │ … │ More: the deadline of the key
+//! ```
+//!
+//! The command that creates the key needs all numbers, but the file interleaves them with the strings
+//! of the body. So once a value is too long to be read whole, its remaining strings go to a temporary
+//! file. The type then parses the other fields, and the body is read back piece by piece.
+
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::io::{self, BufRead, Cursor, Read, Seek, Write};
+use std::ops::Range;
+
+use aryavarth_resp::cmd;
+
+use super::{Entry, RdbError, RdbReader, Spool, Unparsed, Value, parse_kept};
+use crate::module::{Header, Loader, MAX_BODY};
+use crate::rdb::module::{self, DOUBLE, END, FLOAT, SIGNED, SPOOLED, STRING, UNSIGNED};
+use crate::rdb::string::{Reader, write_length};
+use crate::rdb::{ModuleField, Object};
+use crate::types::ModuleType;
+
+/// The part of a body that has not been returned yet.
+pub(super) struct RestOfBody {
+    key: Vec<u8>,
+    expires_at: Option<u64>,
+    loader: Loader,
+    /// The remaining range of each [`ModuleField::Body`].
+    ranges: VecDeque<Range<usize>>,
+    bytes: Box<dyn Read + Send>,
+}
+
+/// The fields of a value that have been read from the file.
+#[derive(Default)]
+struct Fields {
+    /// The fields in the RDB encoding, with [`SPOOLED`] for each string in the spool.
+    encoded: Vec<u8>,
+    spool: Option<Box<dyn Spool>>,
+    /// The total length of all strings, in bytes.
+    string_bytes: u64,
+}
+
+impl Fields {
+    /// Appends bytes to the current string. Zeros become holes in the spool, which take no space.
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        match &mut self.spool {
+            None => self.encoded.write_all(bytes),
+            Some(spool) if are_zeros(bytes) => spool.seek_relative(bytes.len() as i64),
+            Some(spool) => spool.write_all(bytes),
+        }
+    }
+}
+
+fn are_zeros(bytes: &[u8]) -> bool {
+    bytes.iter().all(|byte| *byte == 0)
+}
+
+impl<R: BufRead> RdbReader<R> {
+    /// Reads what follows the `id` of a type. Returns a short value whole, or else its first piece.
+    pub(super) fn first_module_piece(
+        &mut self,
+        (key, expires_at): (Vec<u8>, Option<u64>),
+        id: u64,
+        (module_type, loader): (ModuleType, Loader),
+    ) -> Result<Entry, RdbError> {
+        let Fields { encoded, spool, .. } = match self.read_fields()? {
+            Ok(fields) => fields,
+            Err(why) => {
+                super::module::pass(&mut self.input)?;
+                return Ok(Entry { key, value: why.into(), expires_at });
+            }
+        };
+        let mut reader = Reader::new(&encoded, self.longest);
+        let Some(mut spool) = spool else {
+            let object = module::read(id, &mut reader).map(Object::Module);
+            let value = object.map_or_else(|| Value::in_other_encoding(id), Value::validated);
+            return Ok(Entry { key, value, expires_at });
+        };
+        let Some((state, start, body_length)) = module::read_spooled(id, &mut reader) else {
+            return Ok(Entry { key, value: Value::in_other_encoding(id), expires_at });
+        };
+        // A hole at the end becomes part of the file only if a byte follows it.
+        spool.write_all(&[0])?;
+        spool.rewind()?;
+        let fields = module::fields(Header { module_type, body_length, state: &state });
+        let ranges = fields.into_iter().filter_map(|field| match field {
+            ModuleField::Body(range) => Some(range),
+            _ => None,
+        });
+        self.rest_of_body = Some(RestOfBody {
+            key: key.clone(),
+            expires_at,
+            loader,
+            ranges: ranges.collect(),
+            bytes: Box::new(Cursor::new(start).chain(spool)),
+        });
+        let value = Value::Commands(vec![cmd("DEL").arg(&key), (loader.create)(&key, &state)]);
+        Ok(Entry { key, value, expires_at: None })
+    }
+
+    pub(super) fn next_module_piece(&mut self, mut rest: RestOfBody) -> Result<Entry, RdbError> {
+        while let Some(range) = rest.ranges.pop_front() {
+            let mut piece = vec![0; range.len().min(self.later_size().bytes.max(1) as usize)];
+            rest.bytes.read_exact(&mut piece)?;
+            if piece.len() < range.len() {
+                rest.ranges.push_front(range.start + piece.len()..range.end);
+            }
+            if !are_zeros(&piece) {
+                let key = rest.key.clone();
+                let value = Value::Commands(vec![(rest.loader.fill)(&key, range.start, &piece)]);
+                self.rest_of_body = Some(rest);
+                return Ok(Entry { key, value, expires_at: None });
+            }
+        }
+        Ok(Entry { key: rest.key, value: Value::Commands(Vec::new()), expires_at: rest.expires_at })
+    }
+
+    /// Reads all fields of a value. After [`Unparsed`], the input is at the start of a field.
+    fn read_fields(&mut self) -> Result<Result<Fields, Unparsed>, RdbError> {
+        let mut fields = Fields::default();
+        while fields.encoded.len() <= self.longest {
+            let offset = self.input.offset();
+            let kind = self.input.length()?;
+            if kind == STRING {
+                match self.read_string_field(&mut fields)? {
+                    Ok(()) => continue,
+                    Err(why) => return Ok(Err(why)),
+                }
+            }
+            write_length(&mut fields.encoded, kind);
+            match kind {
+                END => return Ok(Ok(fields)),
+                SIGNED | UNSIGNED => write_length(&mut fields.encoded, self.input.length()?),
+                FLOAT => fields.encoded.extend(self.input.array::<4>()?),
+                DOUBLE => fields.encoded.extend(self.input.array::<8>()?),
+                _ => return Err(RdbError::Corrupt { offset }),
+            }
+        }
+        Ok(Err(Unparsed::TooLong))
+    }
+
+    fn read_string_field(&mut self, fields: &mut Fields) -> Result<Result<(), Unparsed>, RdbError> {
+        self.input.keep(self.longest);
+        let limits = (self.longest, self.memory);
+        // Only Redis compresses strings, and such a string has to fit into the memory.
+        let (decompressed, mut unread) = match self.input.begin_string()? {
+            Some(length) => (Vec::new(), length),
+            None => {
+                match parse_kept(&mut self.input, limits, |it| it.string().map(Cow::into_owned)) {
+                    Ok(bytes) => (bytes, 0),
+                    Err(why) => return Ok(Err(why)),
+                }
+            }
+        };
+        let length = decompressed.len() as u64 + unread;
+        fields.string_bytes = fields.string_bytes.saturating_add(length);
+        if fields.string_bytes > MAX_BODY as u64 {
+            self.input.keep(0);
+            return self.input.pass(unread).map(|()| Err(Unparsed::TooLong));
+        }
+        if fields.spool.is_none() && fields.string_bytes > self.longest_whole() {
+            fields.spool = Some(self.create_spool.as_ref().expect("the reader has pieces")()?);
+        }
+        write_length(&mut fields.encoded, if fields.spool.is_some() { SPOOLED } else { STRING });
+        write_length(&mut fields.encoded, length);
+        fields.append(&decompressed)?;
+        while unread > 0 {
+            let mut piece = vec![0; self.later_size().bytes.clamp(1, unread) as usize];
+            self.input.keep(0);
+            self.input.fill(&mut piece)?;
+            fields.append(&piece)?;
+            unread -= piece.len() as u64;
+        }
+        Ok(Ok(()))
+    }
+}
