@@ -31,12 +31,25 @@ use crate::error::{CommandError, CommandResult};
 use crate::random::random;
 
 const TYPE: ValueType = ValueType::Module(ModuleType::of::<Json>());
+const NOT_LOADABLE: CommandError = CommandError::limit(
+    "ERR the document would be too large to load from a backup with this server's memory: split it, \
+     or give the server more memory",
+);
+
+/// Refuses a client's document with `length` bytes of text if this server could not load it again.
+/// A document can grow by small changes, but RDB files and backups contain it as one value.
+pub(super) fn check_loadable(cx: &Context<'_, '_>, length: usize) -> CommandResult {
+    let fits = length as u64 <= Json::longest_loadable(cx.data().memory.for_input());
+    if fits || cx.caller.sender.is_trusted() { Ok(()) } else { Err(NOT_LOADABLE) }
+}
 
 pub struct Document<'k> {
     key: &'k [u8],
     expires_at: Option<UnixMillis>,
     content: Content<'k>,
     written: Option<Written>,
+    /// The length of the text when the document was opened, in bytes.
+    stored_length: usize,
 }
 
 enum Content<'k> {
@@ -48,7 +61,6 @@ enum Content<'k> {
 struct OpenTree<'k> {
     nodes: OpenNodes,
     totals: Totals,
-    stored_length: usize,
     description: Description<'k>,
 }
 
@@ -67,6 +79,7 @@ impl<'k> Document<'k> {
                 expires_at: None,
                 content: Content::Missing,
                 written: None,
+                stored_length: 0,
             });
         };
         cx.work().expect_bytes(bytes.len())?;
@@ -74,13 +87,14 @@ impl<'k> Document<'k> {
             let room = if changes::are_wanted(cx) { key.len() + totals.length } else { 0 };
             let nodes = OpenNodes::of(id);
             let description = Description::new(key, room);
-            Content::Tree(OpenTree { nodes, totals, stored_length: totals.length, description })
+            Content::Tree(OpenTree { nodes, totals, description })
         } else {
             let length = json::text_of(tag, &bytes).ok_or(MALFORMED)?.len();
             bytes.drain(..bytes.len() - length);
             Content::Text(Rc::new(bytes))
         };
-        Ok(Document { key, expires_at, content, written: None })
+        let document = Document { key, expires_at, content, written: None, stored_length: 0 };
+        Ok(Document { stored_length: document.length(), ..document })
     }
 
     pub fn exists(&self) -> bool {
@@ -153,6 +167,7 @@ impl<'k> Document<'k> {
         // After the first write, the command can neither change its thread nor be refused memory.
         let mut bytes = 0;
         for document in &all {
+            document.check_growth(cx)?;
             bytes += match &document.content {
                 Content::Tree(open) if !open.lacks_description(cx) => open.nodes.changes().1,
                 _ => document.length(),
@@ -165,13 +180,19 @@ impl<'k> Document<'k> {
 
     /// If the document was written, stores it and publishes `event`. The key keeps its deadline.
     pub fn save(self, cx: &mut Context<'_, '_>, event: &'static str) -> CommandResult {
-        let Document { key, expires_at, content, written } = self;
+        self.check_growth(cx)?;
+        let Document { key, expires_at, content, written, stored_length } = self;
         let mut writer = Writer { cx, key, expires_at, event: (KeyEvents::MODULE, event) };
         match (content, written) {
             (Content::Missing, _) | (_, None) => Ok(()),
             (Content::Text(text), Some(written)) => writer.text(&text, written),
-            (Content::Tree(open), Some(_)) => writer.tree(open),
+            (Content::Tree(open), Some(_)) => writer.tree(open, stored_length),
         }
+    }
+
+    /// Applies [`check_loadable`] only to growth, so that an oversized document can still be reduced.
+    fn check_growth(&self, cx: &Context<'_, '_>) -> CommandResult {
+        if self.length() > self.stored_length { check_loadable(cx, self.length()) } else { Ok(()) }
     }
 }
 
@@ -219,11 +240,10 @@ impl Writer<'_, '_, '_> {
         change.write(self.cx, |cx| cx.put(key, &value, &[self.event]))
     }
 
-    fn tree(&mut self, mut open: OpenTree<'_>) -> CommandResult {
+    fn tree(&mut self, mut open: OpenTree<'_>, stored_length: usize) -> CommandResult {
         let length = Json::record_length(open.totals.length);
         // A document from before the store joined a cluster may be longer, but must not grow.
-        let is_exempt =
-            self.cx.data().cluster.is_some() && open.totals.length <= open.stored_length;
+        let is_exempt = self.cx.data().cluster.is_some() && open.totals.length <= stored_length;
         if length > self.cx.config().hot().max_value_length() && !is_exempt {
             self.cx.limits().check(self.key, length)?;
         }

@@ -6,9 +6,10 @@ use aryavarth_settings::KeyEvents;
 use aryavarth_topology::sealed;
 use aryavarth_types::rdb::{self, DumpError};
 use aryavarth_types::time_to_live::Now;
-use aryavarth_types::types;
+use aryavarth_types::{json, types};
 
 use super::context::Value;
+use super::document::check_loadable;
 use super::key::IfTaken;
 use super::write::Event;
 use crate::Context;
@@ -40,6 +41,9 @@ pub(super) fn restore(
     let expires_at = deadline(cx.beginning())?;
     let mut charge = cx.data().charge(cx.caller.sender);
     let (tag, bytes) = unpack(cx, payload, &mut charge)?;
+    if let Some(text) = json::text_of(tag, &bytes) {
+        check_loadable(cx, text.len())?;
+    }
     // An expired value removes the key, so a missing key needs no write.
     if expires_at.is_some_and(|at| at <= cx.now()) && !cx.exists(key)? {
         return Ok(());

@@ -18,6 +18,8 @@ use crate::types::{TypeInfo, is_module, is_root};
 const CBOR_VERSION: u16 = 4;
 /// Upper bound for the text of one byte of CBOR, in bytes. Floats of 16 bits grow most.
 const TEXT_OF_CBOR_BYTE: usize = 10;
+/// Upper bound for the compact text of one byte of JSON, in bytes.
+const TEXT_OF_JSON_BYTE: usize = 4;
 
 /// The text of a document.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +29,14 @@ impl Json {
     /// The record with this text. Its header is the type, and an empty body.
     pub fn record(text: &[u8]) -> Vec<u8> {
         [&[Json::INFO.number, 0], text].concat()
+    }
+
+    /// Returns the length of the longest text that can be read from an RDB file or a payload of
+    /// `RESTORE` within `memory` bytes.
+    pub fn longest_loadable(memory: u64) -> u64 {
+        // `read_rdb` charges for the input, the compact text and the state. The reader rounds small
+        // charges up to a mebibyte.
+        memory.saturating_sub(2 << 20) / (TEXT_OF_JSON_BYTE as u64 + 2)
     }
 
     pub fn record_length(text_length: usize) -> usize {
@@ -55,9 +65,9 @@ impl DataType for Json {
         let bytes = from.string()?;
         let text = match from.version() {
             // `1e15` has the longest compact text, `1000000000000000.0`.
-            Json::RDB_VERSION => {
-                from.charge(4 * bytes.len()).and_then(|()| compact::from_text(&bytes))
-            }
+            Json::RDB_VERSION => from
+                .charge(TEXT_OF_JSON_BYTE * bytes.len())
+                .and_then(|()| compact::from_text(&bytes)),
             CBOR_VERSION => {
                 from.charge(TEXT_OF_CBOR_BYTE * bytes.len())?;
                 compact::from_cbor(&bytes)

@@ -70,3 +70,18 @@ fn malformed_cbor_is_refused() {
         assert_eq!(cbor(bytes), None, "{:x?}", &bytes[..2]);
     }
 }
+
+#[test]
+fn the_longest_loadable_document_is_read_within_its_memory() {
+    for memory in [3 << 20, 5 << 20, 9 << 20] {
+        let text = format!("\"{}\"", "x".repeat(Json::longest_loadable(memory) as usize - 2));
+        let value = ModuleValue::new(ModuleType::of::<Json>(), text.into(), Vec::new()).unwrap();
+        let payload = crate::rdb::encode(&Object::Module(value));
+        let mut taken = 0;
+        let mut take = |bytes: usize| {
+            taken += bytes as u64;
+            taken <= memory
+        };
+        assert!(crate::rdb::decode_charged(&payload, usize::MAX, &mut take).is_ok(), "{memory}");
+    }
+}

@@ -128,6 +128,24 @@ fn a_filter_that_exceeds_the_container_is_saved_and_loaded() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_document_grows_only_as_far_as_it_can_be_loaded() {
+    let container = Container::new();
+    let server = container.start(&[]);
+    let mut client = server.client();
+    client.call(&[b"JSON.SET", b"document", b"$", b"[]"]);
+    let item = format!("\"{}\"", "x".repeat(50_000));
+    let mut replies =
+        (0..200).map(|_| client.ask(&["JSON.ARRAPPEND", "document", "$", &item]).unwrap());
+    let refusal = replies.find(Reply::has_error);
+    assert!(format!("{refusal:?}").contains("too large to load"), "{refusal:?}");
+    let length = |server: &TestServer| server.client().call(&[b"JSON.ARRLEN", b"document"]).value();
+    let before = length(&server);
+    assert!(before > Some(60), "{before:?}");
+    assert_eq!(length(&reload(&container, server)), before);
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_cache_of_short_items_survives_in_its_container() {
     let container = Container::new();
     let cache = ["--maxmemory", "32mb", "--maxmemory-policy", "allkeys-lru"];
