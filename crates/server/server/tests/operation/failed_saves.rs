@@ -159,6 +159,21 @@ fn a_failed_save_leaves_a_file_that_is_current_or_the_only_copy() {
 }
 
 #[test]
+fn a_server_that_is_told_to_write_after_a_failed_save_does_so_and_keeps_the_writes() {
+    let directory = directory(&[]);
+    let path = directory.path();
+    let option = ["stop-writes-on-bgsave-error", "no"];
+    let service = Service::start_with_redis_options(path, &[&option]);
+    let mut client = client(&service);
+    block_saves(path);
+    redis::cmd("SAVE").exec(&mut client).unwrap_err();
+    redis::pipe().cmd("CONFIG").arg("SET").arg(&option).set("later", 1).exec(&mut client).unwrap();
+    service.end().unwrap_err();
+    allow_saves(path);
+    assert_eq!(serve(path, &[&option], &[]), "later");
+}
+
+#[test]
 fn a_forced_shutdown_reports_its_failed_save() {
     let directory = directory(&[]);
     let service = Service::start_in(directory.path()).unwrap();
