@@ -29,7 +29,7 @@ lifecycle() {
     run_lifecycle --setting topology=sharded --seeds 20..24 --length 4 --jobs 2
     run_lifecycle --event follow-dying-source,follow-itself,restart-while-following --seeds 0..4 --length 3 --jobs 2
     run_lifecycle --event compress,kill,backup-server,be-followed,export-rdb --seeds 0..2 --length 4 --jobs 2
-    run_lifecycle --replay tests/lifecycle/scripts/*.txt
+    run_lifecycle --jobs 2 --replay tests/lifecycle/scripts/*.txt
     run_lifecycle --event be-resumed --setting topology=replicated,changes-keep=yes --seeds 0..2 --length 1 --jobs 2
     run_lifecycle --event remove-index-files,corrupt-index-files,put-back-index-files,fill-index-disk,lose-log-below-index --setting topology=single,backup-to=no --seeds 0..2 --length 5 --jobs 2
     run_lifecycle --event snapshot-below-index,put-back-index-files --setting topology=replicated --seeds 0..1 --length 2

@@ -27,6 +27,9 @@ pub struct Event {
     pub needs: &'static [&'static str],
     pub action: Action,
     pub own_keys: OwnKeys,
+    /// Whether the fixed seeds of CI draw the event without `--event`. Adding an event to their choice
+    /// would change all of their scripts, including those that have found faults.
+    pub is_in_fixed_seeds: bool,
 }
 
 /// What an event does to the [filters](crate::filters) and [documents](crate::indexes) that only our site has.
@@ -42,7 +45,7 @@ pub enum OwnKeys {
 }
 
 const fn event(name: &'static str, needs: &'static [&'static str], action: Action) -> Event {
-    Event { name, needs, action, own_keys: OwnKeys::Kept }
+    Event { name, needs, action, own_keys: OwnKeys::Kept, is_in_fixed_seeds: true }
 }
 
 const SINGLE: &[&str] = &["topology=single"];
@@ -118,11 +121,24 @@ pub static EVENTS: &[Event] = &[
     event("churn", &["maxmemory!=none"], memory::churn),
     event("fit-limit", &["maxmemory!=none"], memory::fit_limit).with(OwnKeys::OnlyDocuments),
     event("exceed-limit", &["maxmemory!=none"], memory::exceed_limit).with(OwnKeys::Evictable),
+    event("fail-save", UNSHARDED, volumes::fail_save).with(OwnKeys::Lost).not_in_fixed_seeds(),
+    event("restore-invalid", &[], backups::restore_invalid).not_in_fixed_seeds(),
+    // Transactions above the limit follow the rules of Redis 8.8.
+    event(
+        "consume-above-limit",
+        &["maxmemory=none", "model=redis-8.8"],
+        memory::consume_above_limit,
+    )
+    .not_in_fixed_seeds(),
 ];
 
 impl Event {
     const fn with(self, own_keys: OwnKeys) -> Event {
         Event { own_keys, ..self }
+    }
+
+    const fn not_in_fixed_seeds(self) -> Event {
+        Event { is_in_fixed_seeds: false, ..self }
     }
 
     pub fn is_possible_with(&self, configuration: &Configuration) -> bool {

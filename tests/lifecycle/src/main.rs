@@ -51,6 +51,8 @@ const MODELS: [(&str, &str); 3] =
     [("redis-8.8", "REDIS_8_8"), ("valkey-9.1", "VALKEY_9_1"), ("redis-7.0", "REDIS_7_0")];
 /// How many outlines of scripts are drawn to steer a run towards missing pairs.
 const CANDIDATES: usize = 12;
+/// The lowest seed that is chosen at random. Those below it are the fixed seeds.
+const FIRST_FRESH_SEED: u64 = 1 << 20;
 
 /// Compare our servers with a real Redis across restarts, moves, backups and changes of settings
 ///
@@ -154,7 +156,8 @@ impl Test {
             return Err("aryavarth-server not found: build it, or give --programs".into());
         }
         options.setting.iter().try_for_each(|it| Configuration::default().set(it))?;
-        let seeds = options.seeds.clone().unwrap_or(fastrand::u64(1 << 20..1 << 40)..u64::MAX);
+        let seeds =
+            options.seeds.clone().unwrap_or(fastrand::u64(FIRST_FRESH_SEED..1 << 40)..u64::MAX);
         let progress = Progress {
             coverage: Coverage::new(),
             planned: Coverage::new(),
@@ -239,12 +242,20 @@ impl Test {
         Ok(())
     }
 
+    /// Returns the events and settings from which the script of `seed` is drawn.
+    fn demands(&self, seed: u64) -> Demands {
+        let options = &self.options;
+        let mut events = options.event.clone();
+        if events.is_empty() {
+            let draws_all = seed >= FIRST_FRESH_SEED || options.all_pairs;
+            events.extend(EVENTS.iter().filter(|event| draws_all || event.is_in_fixed_seeds));
+        }
+        events.retain(|event| options.without.iter().all(|it| it.name != event.name));
+        Demands { events, settings: options.setting.clone(), length: options.length }
+    }
+
     fn run_seeds(&self, begun: Instant) -> Result<(), String> {
         let options = &self.options;
-        let mut events: Vec<&Event> =
-            if options.event.is_empty() { EVENTS.iter().collect() } else { options.event.clone() };
-        events.retain(|event| options.without.iter().all(|it| it.name != event.name));
-        let demands = Demands { events, settings: options.setting.clone(), length: options.length };
         loop {
             let mut progress = self.progress();
             let steers = options.all_pairs && !progress.planned.is_complete();
@@ -252,6 +263,7 @@ impl Test {
                 return Ok(());
             }
             let Some(seed) = progress.seeds.next() else { return Ok(()) };
+            let demands = self.demands(seed);
             let script = progress.planned.draw(seed, &demands, if steers { CANDIDATES } else { 1 });
             let script = script.ok_or("these events are impossible with these settings")?;
             progress.planned.add(&script);

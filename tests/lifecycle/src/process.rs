@@ -124,6 +124,16 @@ impl Server {
         self.await_end()
     }
 
+    /// Requests a graceful shutdown, which must fail with this exit code.
+    pub fn stop_with_code(&mut self, code: i32) -> Result {
+        match self.process.take().and_then(|mut process| process.terminate()) {
+            Some(status) if status.code() == Some(code) => Ok(()),
+            status => {
+                fault(format!("wanted exit code {code}, found {status:?}\n{}", self.log.end()))
+            }
+        }
+    }
+
     /// Waits for the end of a graceful shutdown, which must succeed.
     pub fn await_end(&mut self) -> Result {
         let Some(mut process) = self.process.take() else { return Ok(()) };

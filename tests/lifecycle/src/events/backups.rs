@@ -1,10 +1,32 @@
 //! Events in which the data leaves as an export or a backup, and a site continues with it.
 
-use crate::client::{call, info};
+use crate::client::{call, info, text, words_with};
 use crate::contents::now;
-use crate::failure::{Failure, Result, eventually, linger, retry};
+use crate::failure::{Failure, Result, eventually, fault, linger, retry};
 use crate::site::Endpoint;
 use crate::world::World;
+
+/// A payload in our stored format, with a correct checksum, for a stream whose only entry has no fields.
+const STREAM_WITHOUT_FIELDS: &[u8] = b"aryavarth\0\
+    \x60\x00\x00\x00\x21\x6d\xdb\xb6\x15\x01\x00\x00\x00\x56\x00\x00\x00\x6b\x05\x00\x00\x00\
+    \x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\
+    \x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x07\x00\x00\x00\x00\x00\xff\x05\
+    \x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x17\x00\x00\x00\x08\x00\x01\
+    \x01\x00\x01\x00\x01\x00\x01\x02\x01\x00\x01\x00\x01\x03\x01\xff";
+
+/// Sends a value that no copy could read back. It must be refused without changing its key, and the
+/// run continues with a restored backup.
+pub fn restore_invalid(world: &mut World<'_>, lines: &[String]) -> Result {
+    world.write(&["SET {a}valid 1".to_owned()])?;
+    let mut client = world.site.endpoint().connect()?;
+    for line in ["RESTORE {a}invalid 0 ?", "RESTORE {a}valid 0 ? REPLACE"] {
+        let reply = text(&client.pipeline(&[words_with(line, STREAM_WITHOUT_FIELDS)])?[0]);
+        if reply != "ERR Bad data format" {
+            return fault(format!("an invalid payload was answered with {reply}"));
+        }
+    }
+    of_server(world, lines)
+}
 
 /// Exports the directory of a single server, or a running cluster.
 fn export(world: &mut World<'_>, arguments: &[&str]) -> Result {

@@ -3,7 +3,7 @@
 use aryavarth_resp::Value;
 
 use crate::arguments::expand;
-use crate::client::{Client, info, text, words, words_with};
+use crate::client::{Client, call, info, text, words, words_with};
 use crate::contents::Contents;
 use crate::failure::{Result, eventually, fault, linger};
 use crate::settings::MEMORY_LIMIT;
@@ -57,6 +57,38 @@ pub fn fit_limit(world: &mut World<'_>, lines: &[String]) -> Result {
     world.compare("our data at the limit", &world.site.endpoint())?;
     world.site.configure(&format!("CONFIG SET maxmemory {MEMORY_LIMIT}"))?;
     world.write(&keys().map(|key| format!("DEL {key}")).collect::<Vec<_>>())
+}
+
+/// Puts our site and the model above `maxmemory`. Both must refuse the same commands, and still run the
+/// commands and transactions that only read or consume data.
+pub fn consume_above_limit(world: &mut World<'_>, lines: &[String]) -> Result {
+    const FILL: [&str; 3] = [
+        "DEL {a}jobs {a}due {a}events ; RPUSH {a}jobs @members:0:300 ; ZADD {a}due @scored:0:300",
+        "XADD {a}events 1-1 f v ; XADD {a}events 1-2 f v ; XADD {a}events 1-3 f v",
+        "XGROUP CREATE {a}events group 0",
+    ];
+    const CONSUME: [&str; 6] = [
+        "LPOP {a}jobs ; LTRIM {a}jobs 0 199 ; ZPOPMIN {a}due ; RPUSH {a}jobs refused",
+        "XREADGROUP GROUP group consumer COUNT 2 STREAMS {a}events >",
+        "MULTI ; LLEN {a}jobs ; ZCARD {a}due ; EXEC",
+        "MULTI ; XACK {a}events group 1-1 ; XTRIM {a}events MAXLEN 2 ; DEL {a}due ; EXEC",
+        "MULTI ; LPOP {a}jobs ; RPUSH {a}jobs refused ; EXEC",
+        "EVAL @script 1 {a}jobs RPOP {a}jobs",
+    ];
+    let set_limit = |bytes: usize| {
+        let line = format!("CONFIG SET maxmemory {bytes}");
+        call(world.model.port, &line)?;
+        world.site.configure(&line)?;
+        eventually("the new limit to apply", || {
+            let reply = world.site.endpoint().connect()?.attempt("SET {a}absent 1 XX")?;
+            Ok(text(&reply).starts_with("OOM") == (bytes > 0))
+        })
+    };
+    world.write(lines)?;
+    world.write(&FILL.map(String::from))?;
+    set_limit(1)?;
+    world.write(&CONSUME.map(String::from))?;
+    set_limit(0)
 }
 
 /// Writes more than the limit. Each key is then whole or absent, as its policy allows.

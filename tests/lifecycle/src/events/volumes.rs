@@ -104,6 +104,37 @@ pub fn save(world: &mut World<'_>, lines: &[String]) -> Result {
     world.compare("a Redis with our dump.rdb", &Endpoint::of(&peer))
 }
 
+/// Makes the saves of the leader fail. It must report that, set its `dump.rdb` aside and still accept
+/// writes. After a restart, it must save a file with all of them without being asked.
+pub fn fail_save(world: &mut World<'_>, lines: &[String]) -> Result {
+    const EXIT_CODE: i32 = 6;
+    let leader = world.site.leader()?;
+    let dump = world.site.nodes[leader].dir.join("dump.rdb");
+    let outdated = dump.with_extension("rdb.outdated");
+    let temporary = dump.with_extension("rdb.tmp");
+    let mut client = world.site.connect_to_node(leader)?;
+    // A periodic save may be running, and using the name of the temporary file.
+    retry("SAVE", || client.call("SAVE").map_err(Failure::transient))?;
+    eventually("saves to be blocked", || Ok(fs::create_dir(&temporary).is_ok()))?;
+    world.write(&[format!("SET {{a}}unsaved {}", world.next_number())])?;
+    eventually("a failed save that sets the file aside", || {
+        let has_failed =
+            !client.attempt("SAVE")?.is_ok() && client.info("rdb_last_bgsave_status")? == "err";
+        Ok(has_failed && outdated.exists() && !dump.exists())
+    })?;
+    world.write(lines)?;
+    if world.site.leader()? != leader {
+        return Err(Failure::Disturbed("the leader has changed".into()));
+    }
+    world.site.nodes[leader].stop_with_code(EXIT_CODE)?;
+    fs::remove_dir(temporary)?;
+    world.site.nodes[leader].start()?;
+    world.site.await_health()?;
+    eventually("a save after the start", || Ok(dump.exists() && !outdated.exists()))?;
+    let peer = world.peer_with_file(&dump)?;
+    world.compare("a Redis with our dump.rdb", &Endpoint::of(&peer))
+}
+
 /// An operator undoes a mistake with an earlier copy of our `dump.rdb`.
 pub fn put_back_rdb(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
