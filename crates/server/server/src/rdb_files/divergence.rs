@@ -136,9 +136,9 @@ fn check_last_save(config: &Config, changed: &[PathBuf]) -> Result<(), String> {
     }
     Err(format!(
         "the last save did not succeed or the command line has changed the store, and {dump} has \
-         appeared since, perhaps only because it was \
-         missing. The store has later writes, so nothing was changed. To continue with the store, \
-         move {dump} to another directory. To load it instead, move {outdated} to another directory",
+         appeared since, perhaps only because it was missing. The store has later writes, so nothing \
+         was changed. To continue with the store, move {dump} to another directory. To load it \
+         instead, move {outdated} to another directory",
         dump = dump.display(),
         outdated = outdated.display()
     ))

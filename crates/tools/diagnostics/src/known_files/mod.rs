@@ -363,10 +363,18 @@ impl KnownFiles {
     }
 }
 
+/// Creates a private file. Under root, it is given to the owner of its directory like the files of the
+/// store, because the service could otherwise not read it after an administrator's command.
 fn create(path: &Path) -> io::Result<File> {
     // It may not exist. Otherwise the next call reports the error.
     let _ = fs::remove_file(path);
-    File::options().write(true).create_new(true).mode(0o600).open(path)
+    let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    if rustix::process::geteuid().is_root() {
+        let directory = fs::metadata(path.with_file_name("."))?;
+        // Some file systems and containers do not let root change owners.
+        let _ = std::os::unix::fs::fchown(&file, Some(directory.uid()), Some(directory.gid()));
+    }
+    Ok(file)
 }
 
 /// Replaces the content of a small file atomically and durably.
