@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use aryavarth::WriteBatch;
+use aryavarth::{Claim, WriteBatch};
 use aryavarth_connections::clients::UnblockReply;
 use aryavarth_connections::session::staging::Staging;
 use aryavarth_keyspace::Data;
@@ -175,6 +175,11 @@ fn replace_stored(
             Some(mark) => batch.set(REPLACEMENT, mark.text()),
             None => batch.remove(REPLACEMENT),
         };
+        // A replacement without new keys only removes data, so its mark may use the disk reserve.
+        // A replica relies on this to make room for a snapshot that has just filled the disk.
+        if loading.claimed().is_some_and(|staging| staging.total_bytes() == 0) {
+            batch.set_claim(Claim::Remove);
+        }
         data.commit_locked(batch, Vec::new())?;
         *loading.stored_mark.lock() = new.map(Mark::to_parts);
         Ok(())

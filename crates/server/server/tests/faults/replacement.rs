@@ -143,6 +143,26 @@ fn a_full_disk_leaves_all_old_or_all_new_data() {
 }
 
 #[test]
+fn an_empty_replacement_removes_the_old_data_from_a_full_disk() {
+    let disk = SimDisk::new();
+    let machine = filled(&disk, Durability::Always, &data("old", 20));
+    let mut client = machine.client();
+    disk.fill();
+    // These writes use up the space that the active segment has preallocated.
+    let mut key = 0;
+    for length in [10_000, 100, 1] {
+        while run(&mut client, &format!("SET {key} {}", "x".repeat(length))).is_ok() {
+            key += 1;
+        }
+    }
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
+    run(&mut client, "REPLACEDATA BEGIN").unwrap();
+    run(&mut client, "REPLACEDATA COMMIT").unwrap();
+    await_clean(&machine);
+    assert_eq!(redis::cmd("DBSIZE").query::<u64>(&mut client).unwrap(), 0);
+}
+
+#[test]
 fn a_server_with_fewer_databases_discards_uncommitted_data() {
     let disk = SimDisk::new();
     let machine = Machine::start(&disk, Durability::Always);

@@ -260,6 +260,8 @@ fn a_replica_that_has_removed_its_data_serves_nothing_after_a_restart() {
     let link = format!("127.0.0.1 {}", link_for_one_snapshot(&new));
     send(&replica.0, &format!("REPLICAOF {link}"));
     eventually("the old data is removed", || {
+        let error = replica.info("aryavarth_source_error");
+        assert!(!error.contains("its snapshot"), "the only snapshot was refused: {error}");
         replica.info("slave_repl_offset") == "0" && replica.info("slave_priority") == "0"
     });
     // A stop that asks for a save must not wait for the data.
