@@ -145,7 +145,7 @@ fn a_full_disk_leaves_all_old_or_all_new_data() {
 #[test]
 fn an_empty_replacement_removes_the_old_data_from_a_full_disk() {
     let disk = SimDisk::new();
-    let machine = filled(&disk, Durability::Always, &data("old", 20));
+    let machine = filled(&disk, Durability::Always, &data("old", 1000));
     let mut client = machine.client();
     disk.fill();
     // These writes use up the space that the active segment has preallocated.
@@ -156,8 +156,10 @@ fn an_empty_replacement_removes_the_old_data_from_a_full_disk() {
         }
     }
     client.set_read_timeout(Some(TIMEOUT)).unwrap();
-    run(&mut client, "REPLACEDATA BEGIN").unwrap();
-    run(&mut client, "REPLACEDATA COMMIT").unwrap();
+    // The commit record contains the libraries, so a long one forces the segment to grow.
+    let padding: String = std::iter::repeat_with(fastrand::alphanumeric).take(16_000).collect();
+    let library = format!("#!lua name=a\nredis.register_function('f', function() end) --{padding}");
+    replace(&mut client, redis::pipe().cmd("FUNCTION").arg("LOAD").arg(library)).unwrap();
     await_clean(&machine);
     assert_eq!(redis::cmd("DBSIZE").query::<u64>(&mut client).unwrap(), 0);
 }
