@@ -5,6 +5,8 @@ pub const PATH: &str = "xtask/src/rules.rs";
 
 /// The crates and confined libraries that each crate may use, besides those for its tests. The
 /// command line builds quickly because it reaches neither the server, object storage nor tantivy.
+/// The Redis crates, `connections` and `indexer` build without gRPC because they reach neither
+/// `node` nor `replication`.
 pub const DEPENDENCIES: &[(&str, &str)] = &[
     ("bench", "engine"),
     ("node", "base engine replication settings topology"),
@@ -13,11 +15,11 @@ pub const DEPENDENCIES: &[(&str, &str)] = &[
     ("topology", "engine"),
     ("acl", "engine resp settings topology types"),
     ("commands", "acl engine jsonpath keyspace resp settings topology types"),
-    ("keyspace", "acl base engine node replication resp settings topology types write-path"),
+    ("keyspace", "acl base engine resp settings topology types write-path"),
     ("lua", "mlua resp"),
     ("resp", "base"),
     ("types", "engine resp topology"),
-    ("write-path", "base engine node replication resp settings topology types"),
+    ("write-path", "base engine resp settings topology types"),
     (
         "indexer",
         "acl base engine keyspace postings query resp search-index settings topology types \
@@ -27,11 +29,7 @@ pub const DEPENDENCIES: &[(&str, &str)] = &[
     ("query", "base jsonpath resp types vectors"),
     ("search-index", "base postings query resp types vectors"),
     ("backup", "diagnostics topology"),
-    (
-        "connections",
-        "acl base engine keyspace mio node os replication resp settings topology types \
-         write-path",
-    ),
+    ("connections", "acl base engine keyspace mio os resp settings topology types write-path"),
     ("object-storage", "backup object_store"),
     ("os", "base settings"),
     (
@@ -83,7 +81,8 @@ pub const WALLS: &[Wall] = &[
     Wall {
         around: &["crates/cluster/topology/"],
         except: &[],
-        names: "std::env std::fs std::io std::process std::thread std::time net::Tcp net::Udp",
+        names: "std::env std::fs std::io std::process std::thread net::Tcp net::Udp \
+                SystemTime Instant UNIX_EPOCH",
         why: "the topology is pure data",
     },
     Wall {

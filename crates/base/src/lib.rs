@@ -12,6 +12,10 @@
 
 #![allow(missing_docs, reason = "only crates of this workspace use it")]
 
+#[cfg(feature = "blocking")]
+pub mod blocking;
 pub mod clock;
 pub mod containment;
 pub mod heap;
+pub mod progress;
+pub mod simulation;

@@ -26,13 +26,18 @@ pub use self::reports::{Report, count};
 #[error("ERR internal error: the request met a bug, and was undone; see the server's log")]
 pub struct Panicked;
 
-/// The crates whose state all clients share. Their simple getters need no [`uncontained`].
-const STORE: [&str; 5] = [
+/// The source paths of the code whose state all clients share. Its simple getters need no
+/// [`uncontained`].
+const STORE: &[&str] = &[
     "crates/engine/",
     "crates/redis/write-path/",
     "crates/cluster/raft/",
     "crates/cluster/replication/",
     "crates/cluster/node/",
+    "crates/base/src/blocking.rs",
+    "crates/cluster/topology/src/backpressure.rs",
+    "crates/cluster/topology/src/slot_owners.rs",
+    "crates/server/server/src/cluster_adapters/",
 ];
 
 /// What a panic on this thread means.

@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use aryavarth::KvStore;
 use aryavarth_replication::{Group, Role, Timing};
 use aryavarth_topology::{META_GROUP, Mode, NodeId, Reachability, ShardId};
 
@@ -18,6 +19,8 @@ use crate::view::Views;
 pub struct Clustered {
     /// Set once the node has started.
     pub node: OnceLock<Arc<ClusterNode>>,
+    /// The store of this node, which backups check for completeness.
+    pub store: KvStore,
     pub shards: Arc<LocalShards>,
     pub views: Arc<Views>,
     pub timing: Timing,
@@ -82,6 +85,15 @@ impl Clustered {
             leader.is_some_and(|leader| member.is_missed_by(leader))
         };
         stays && (group.misses_leader() || self.member().is_some_and(is_missed))
+    }
+
+    /// Whether `CLUSTER SLOTS` of this node still names it as the leader of a shard that it has handed over.
+    pub fn is_advertised_wrongly(&self) -> bool {
+        let view = self.views.newest();
+        let is_named =
+            |shard: &ShardId| view.myself.is_some_and(|it| view.leaders.get(shard) == Some(&it));
+        let mut shards = self.shards.slots().map().into_iter().flat_map(|map| map.shards());
+        shards.any(|shard| is_named(&shard) && self.shards.of(shard).lease().is_none())
     }
 
     /// Whether this node is behind, and another one is fit for clients.

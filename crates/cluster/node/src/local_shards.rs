@@ -16,11 +16,10 @@ use std::time::Duration;
 
 use aryavarth_base::clock;
 use aryavarth_replication::{Group, Lease, RecordsLock, Role, Signal};
-use aryavarth_topology::{META_GROUP, NodeId, ShardCount, ShardId, ShardMap, Slot};
+use aryavarth_topology::{META_GROUP, NodeId, ShardCount, ShardId, ShardMap, Slot, Slots};
 use parking_lot::RwLock;
 
 use crate::messages::Difference;
-use crate::slots::Slots;
 
 /// What this node may do for a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,23 +16,15 @@ use std::sync::Arc;
 
 use aryavarth::KvStore;
 use aryavarth_replication::{EngineStore, Owner, Sections, split};
-use aryavarth_topology::reserved::{changes_head, shard_of_changes};
-use aryavarth_topology::{CHANGES, META_GROUP, ShardCount, ShardId, Slot, Topology};
+use aryavarth_topology::reserved::{CLOCK, changes_head, shard_of_changes};
+use aryavarth_topology::{
+    CHANGES, META_GROUP, ShardCount, ShardId, Slot, Slots, Topology, slots_of,
+};
 
-use crate::slots::{Slots, slots_of};
+pub use aryavarth_topology::reserved::{PREFIX, TOPOLOGY, clock_key, is_reserved, keys_of};
 
-pub use aryavarth_topology::reserved::{PREFIX, is_reserved};
-
-/// The topology, encoded by [`Topology::encode`](aryavarth_topology::Topology::encode).
-pub const TOPOLOGY: &[u8] = b"\0aryavarth\0topology";
 /// The setting of the topology with the id of the history that backups are written to.
 pub const BACKUP_HISTORY_SETTING: &str = "backup-history";
-/// The prefix of time marks.
-const CLOCK: &[u8] = b"\0aryavarth\0clock\0";
-
-pub fn clock_key(shard: ShardId) -> Vec<u8> {
-    [CLOCK, shard.to_string().as_bytes()].concat()
-}
 
 /// The group that a key belongs to: by its slot, unless the key is reserved.
 pub fn group_of(slots: &Slots, key: &[u8]) -> ShardId {
@@ -107,12 +99,6 @@ pub(crate) fn has_changes_head(store: &KvStore, shard: ShardId) -> aryavarth::Re
 pub(crate) fn is_local(key: &[u8]) -> bool {
     split::shard_of(key)
         .is_some_and(|shard| key == split::bookmark_key(shard) || key == split::horizon_key(shard))
-}
-
-/// The reserved keys that a shard may have in the default keyspace.
-pub fn keys_of(shard: ShardId) -> [Vec<u8>; 5] {
-    [clock_key, split::split_key, split::born_key, split::bookmark_key, split::horizon_key]
-        .map(|key| key(shard))
 }
 
 #[cfg(test)]

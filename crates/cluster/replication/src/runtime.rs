@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use aryavarth_base::clock;
 use aryavarth_raft::Time;
-use tokio::runtime::RuntimeFlavor;
 
 #[cfg(feature = "simulation")]
 use crate::simulation::Host;
@@ -96,20 +95,6 @@ pub async fn blocking<T: Send + 'static>(
         return Ok(work());
     }
     tokio::task::spawn_blocking(work).await
-}
-
-/// Runs `work`, which takes long, on this thread. Other threads serve the other tasks meanwhile, such
-/// as those that send heartbeats. For work that must not be overtaken by later work of the same task.
-pub fn in_place<T>(work: impl FnOnce() -> T) -> T {
-    #[cfg(feature = "simulation")]
-    if Host::current().is_some() {
-        return work();
-    }
-    let runtime = tokio::runtime::Handle::try_current().map(|runtime| runtime.runtime_flavor());
-    match runtime {
-        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
-        _ => work(),
-    }
 }
 
 pub(crate) fn sleep_until(moment: Moment) -> tokio::time::Sleep {

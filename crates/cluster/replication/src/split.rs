@@ -47,10 +47,9 @@ use crate::error::Error;
 use crate::raft::membership;
 use crate::security::identity::NodeId;
 
-const SPLIT: &[u8] = b"\0aryavarth\0split\0";
-const BORN: &[u8] = b"\0aryavarth\0born\0";
-const BOOKMARK: &[u8] = b"\0aryavarth\0bookmark\0";
-const HORIZON: &[u8] = b"\0aryavarth\0horizon\0";
+pub use aryavarth_topology::reserved::{
+    bookmark_key, born_key, horizon_key, shard_of_split_key as shard_of, split_key,
+};
 
 /// Notified of the shards that a shard here was split into.
 pub type Listener = Arc<dyn Fn(&BTreeSet<ShardId>) + Send + Sync>;
@@ -61,33 +60,6 @@ pub type Keys = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
 /// Returns the keys that a shard has after the given shards were split off it, independent of later
 /// splits that this node knows of.
 pub type Extent = Arc<dyn Fn(ShardId, &BTreeSet<ShardId>) -> Keys + Send + Sync>;
-
-/// The reserved key that lists the shards split off `shard`.
-pub fn split_key(shard: ShardId) -> Vec<u8> {
-    [SPLIT, shard.to_string().as_bytes()].concat()
-}
-
-/// The reserved key with the first configuration of `shard`.
-pub fn born_key(shard: ShardId) -> Vec<u8> {
-    [BORN, shard.to_string().as_bytes()].concat()
-}
-
-/// The reserved key with the progress of the first snapshot that a replica of `shard` receives.
-pub fn bookmark_key(shard: ShardId) -> Vec<u8> {
-    [BOOKMARK, shard.to_string().as_bytes()].concat()
-}
-
-/// The reserved key with the newest entry whose effects a snapshot of `shard` may have brought.
-pub fn horizon_key(shard: ShardId) -> Vec<u8> {
-    [HORIZON, shard.to_string().as_bytes()].concat()
-}
-
-/// The shard that a reserved key of one of these kinds belongs to.
-pub fn shard_of(key: &[u8]) -> Option<ShardId> {
-    let digits =
-        [SPLIT, BORN, BOOKMARK, HORIZON].into_iter().find_map(|kind| key.strip_prefix(kind))?;
-    Some(ShardId(std::str::from_utf8(digits).ok()?.parse().ok()?))
-}
 
 /// The shards that were split off `shard`.
 ///

@@ -43,6 +43,8 @@
 //! | path | content |
 //! |---|---|
 //! | `slot.rs`, `shards.rs`, `shard_map.rs` | from a key to its slot and shard |
+//! | `slot_owners.rs` | the table in which all threads of a node look up the shard of a slot |
+//! | `backpressure.rs`, `chain.rs` | values that a write queue exchanges with its Raft group |
 //! | `node.rs` | nodes: id, addresses, state, zone |
 //! | `topology/` | [`Topology`], and the changes that the meta group logs |
 //! | `placement/` | on which nodes replicas and leaders should be |
@@ -61,6 +63,8 @@
 
 #![allow(missing_docs, reason = "an internal crate: only what its names do not say is documented")]
 
+mod backpressure;
+mod chain;
 mod clocks;
 mod database;
 mod diagnosis;
@@ -82,6 +86,7 @@ mod shard_slots;
 mod shards;
 pub mod shared;
 mod slot;
+mod slot_owners;
 mod start;
 pub mod status;
 #[cfg(test)]
@@ -90,6 +95,8 @@ mod topology;
 mod usage;
 mod version;
 
+pub use backpressure::Backpressure;
+pub use chain::Chain;
 pub use clocks::{CLOCK_TOLERANCE, majority_time};
 pub use database::{CHANGES, CLUSTERED_DATABASES, Database, ELEMENTS, FixedKeyspace, is_staged};
 pub use encoding::VERSION;
@@ -111,6 +118,7 @@ pub use shard_map::{ShardMap, Sharding};
 pub use shard_slots::ShardSlots;
 pub use shards::{META_GROUP, Route, ShardCount, ShardId};
 pub use slot::{Slot, hash_tag};
+pub use slot_owners::{Slots, slots_of};
 pub use start::Start;
 pub use topology::{
     Applied, Change, Corruption, Epoch, MAX_NODES, MAX_SETTING_NAME, MAX_SETTING_VALUE,

@@ -10,8 +10,6 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use aryavarth::KvStore;
 use aryavarth_base::clock;
-use aryavarth_node::Clustered;
-use aryavarth_replication::{Timeout, Timing};
 use aryavarth_resp::{Protocol, Reply};
 use aryavarth_settings::{KeyEvents, LiveConfig};
 use aryavarth_topology::{Database, Mode, NodeId};
@@ -20,6 +18,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::caller::Sender;
 use crate::changes::ChangeStream;
+use crate::cluster::Cluster;
 use crate::databases::Databases;
 use crate::error::CommandError;
 use crate::eviction::Eviction;
@@ -29,9 +28,6 @@ use crate::host::Host;
 use crate::memory::{Charge, ClientMemory, Metered};
 use crate::shutdown::Shutdown;
 use crate::write_lock::WriteLock;
-
-/// Maximum wait for writes to complete in a shard without a majority.
-const COMMIT_TIMEOUT: Timeout = Timeout::from_secs(2);
 
 /// The keys of a server, with the limits and the queues through which they change.
 pub struct Data {
@@ -43,7 +39,7 @@ pub struct Data {
     /// One queue for each shard.
     pub(crate) write_queues: WriteQueues,
     /// `None` for a single server.
-    pub(crate) cluster: Option<Arc<Clustered>>,
+    pub(crate) cluster: Option<Box<dyn Cluster>>,
     /// Memory of all clients' buffers.
     pub(crate) memory: Arc<ClientMemory>,
     /// Whether the data exceeds `maxmemory`.
@@ -74,7 +70,7 @@ pub struct Parts {
     pub store: KvStore,
     pub databases: Arc<Databases>,
     pub write_queues: WriteQueues,
-    pub cluster: Option<Arc<Clustered>>,
+    pub cluster: Option<Box<dyn Cluster>>,
     pub memory: Arc<ClientMemory>,
     pub changes: Option<Arc<ChangeStream>>,
 }
@@ -117,7 +113,7 @@ impl Data {
 
     /// `None` for a single server.
     #[inline]
-    pub fn cluster(&self) -> Option<&Clustered> {
+    pub fn cluster(&self) -> Option<&dyn Cluster> {
         self.cluster.as_deref()
     }
 
@@ -153,7 +149,7 @@ impl Data {
 
     /// This node, if it belongs to a replicated server.
     pub fn replicated_node(&self) -> Option<NodeId> {
-        self.cluster.as_ref().filter(|_| !self.is_sharded)?.views.newest().myself
+        self.cluster.as_ref().filter(|_| !self.is_sharded)?.node_id()
     }
 
     /// The keyspace events that clients can subscribe to.
@@ -228,9 +224,9 @@ impl Data {
     /// the queue's shard may write to it. Returns whether this node does now.
     pub fn leads(&self, state: &mut State) -> bool {
         let Some(cluster) = &self.cluster else { return true };
-        let local = cluster.shards.of(state.queue_id().shard());
-        let lease = local.lease().filter(|_| !local.is_closed());
-        lease.is_some_and(|lease| state.lead(lease.term) == Readiness::Ready)
+        let shard = state.queue_id().shard();
+        let term = cluster.leased_term(shard).filter(|_| !cluster.is_closed(shard));
+        term.is_some_and(|term| state.lead(term) == Readiness::Ready)
     }
 
     /// Number of [announced](Data::announce_lock_change) changes.
@@ -274,11 +270,6 @@ impl Data {
         }
     }
 
-    /// The timeouts between nodes.
-    pub fn timing(&self) -> Timing {
-        self.cluster.as_ref().map(|cluster| cluster.timing).unwrap_or_default()
-    }
-
     /// Blocks until a batch is committed. In a cluster, gives up once the shard has had no majority
     /// for a while.
     ///
@@ -286,17 +277,17 @@ impl Data {
     /// Why the batch failed.
     pub fn await_commit(&self, batch: BatchId) -> Result<(), BatchError> {
         let outcomes = self.write_queues.of(batch.queue_id).outcomes();
-        let shard = self.cluster.as_ref().map(|cluster| cluster.shards.of(batch.queue_id.shard()));
         let mut last_lease = clock::monotonic();
-        let mut is_lost = false;
         let queue = self.write_queues.of(batch.queue_id);
         drop(queue.lock_when(|_| {
             COMMIT_POLLS.with(|polls| polls.fetch_add(1, Ordering::Relaxed));
-            let now = clock::monotonic();
-            if shard.as_ref().is_none_or(|shard| shard.lease().is_some()) {
-                last_lease = now;
-            }
-            is_lost = now.saturating_sub(last_lease) >= self.timing().of(COMMIT_TIMEOUT);
+            let is_lost = self.cluster().is_some_and(|cluster| {
+                let now = clock::monotonic();
+                if cluster.leased_term(batch.queue_id.shard()).is_some() {
+                    last_lease = now;
+                }
+                now.saturating_sub(last_lease) >= cluster.commit_timeout()
+            });
             is_lost || outcomes.completed() >= batch.number
         }));
         if outcomes.completed() < batch.number {

@@ -20,7 +20,6 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use aryavarth::{Effect, EntryRef, Keyspace, KeyspaceNumber, KvStore, WriteBatch};
-use aryavarth_node::NodeError;
 use aryavarth_topology::{CLUSTERED_DATABASES, Database, ELEMENTS, is_staged};
 use aryavarth_types::elements::{CollectionId, Part, owner};
 
@@ -49,8 +48,8 @@ pub enum OpenError {
     #[error(transparent)]
     Store(#[from] aryavarth::Error),
     /// The store cannot belong to a cluster.
-    #[error(transparent)]
-    Cluster(#[from] NodeError),
+    #[error("{0}")]
+    Cluster(&'static str),
     /// The text says what to do.
     #[error("{0}")]
     OldData(&'static str),
@@ -81,13 +80,14 @@ impl Databases {
     /// # Errors
     /// As [`open`](Databases::open), and if the keyspaces have other numbers than on other nodes.
     pub fn open_in_cluster(store: &KvStore, count: u16) -> Result<Databases, OpenError> {
-        let misplaced = || NodeError::Setting { setting: "cluster", detail: MISPLACED.to_owned() };
         let is_single = store.replicated_shards().is_empty();
         if is_single && staged_with_keys(store).next().is_some() {
             return Err(OpenError::OldData(INTERRUPTED));
         }
         let mut keyspaces = match open_all(store, CLUSTERED_DATABASES) {
-            Err(aryavarth::Error::TooManyKeyspaces { .. }) => return Err(misplaced().into()),
+            Err(aryavarth::Error::TooManyKeyspaces { .. }) => {
+                return Err(OpenError::Cluster(MISPLACED));
+            }
             opened => opened?,
         };
         if is_single {
@@ -96,11 +96,11 @@ impl Databases {
         }
         let mut numbered = (0..).zip(&keyspaces);
         if !numbered.all(|(n, keyspace)| keyspace.number() == Database(n).keyspace_number()) {
-            return Err(misplaced().into());
+            return Err(OpenError::Cluster(MISPLACED));
         }
         let databases = Databases::of(store, keyspaces, count.min(CLUSTERED_DATABASES))?;
         if databases.elements.number() != ELEMENTS.number {
-            return Err(misplaced().into());
+            return Err(OpenError::Cluster(MISPLACED));
         }
         let staged = databases.all().map(Database::staged);
         let staged: Vec<_> = staged.map(|it| (it.keyspace_number(), it.keyspace_name())).collect();

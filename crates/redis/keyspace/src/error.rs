@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 
 use aryavarth_base::containment::Panicked;
-use aryavarth_node::NodeError;
 use aryavarth_settings::SetError;
 use aryavarth_types::glob::TooComplex;
 use aryavarth_types::hyperloglog::HyperLogLogError;
@@ -165,19 +164,6 @@ impl CommandError {
     /// The text of another error, with the code `ERR`.
     pub fn because(reason: impl std::fmt::Display) -> CommandError {
         CommandError::new(format!("ERR {reason}"))
-    }
-
-    /// The error of a request to the cluster. Clients send a request again only for some codes.
-    pub fn of_node(error: NodeError) -> CommandError {
-        use aryavarth_replication::Error;
-        match error {
-            NodeError::NoLeader
-            | NodeError::Replication(Error::NotLeader { .. } | Error::Unreachable { .. }) => {
-                CommandError::new(format!("CLUSTERDOWN {error}"))
-            }
-            NodeError::Later(_) => CommandError::new(format!("TRYAGAIN {error}")),
-            error => CommandError::because(error),
-        }
     }
 
     /// The error for an unknown subcommand, or for one with invalid options.

@@ -16,6 +16,7 @@ mod blocks;
 pub mod bookkeeping;
 mod caller;
 pub mod changes;
+mod cluster;
 mod data;
 pub mod databases;
 pub mod error;
@@ -33,6 +34,7 @@ pub mod testing;
 pub mod write_lock;
 
 pub use self::caller::{Caller, ClientFlags, Lookups, Sender};
+pub use self::cluster::{Cluster, RecordsLock};
 pub use self::data::{Data, Parts};
 pub use self::handles::context::Context;
 pub use self::host::Host;

@@ -4,8 +4,8 @@ use fastrand::Rng;
 
 pub fn random() -> u64 {
     #[cfg(feature = "simulated-cluster")]
-    if let Some(host) = aryavarth_replication::simulation::Host::current() {
-        return host.random();
+    if let Some(number) = aryavarth_base::simulation::seeded_random() {
+        return number;
     }
     let mut bytes = [0; 8];
     // No secret depends on these numbers, so the clock will do if the operating system has none.

@@ -15,12 +15,12 @@
 use std::time::Duration;
 
 use aryavarth::{Keyspace, KeyspaceNumber};
-use aryavarth_node::{LocalShards, reserved};
-use aryavarth_topology::{ShardId, ShardMap, Sharding, Slot, hash_tag};
+use aryavarth_topology::{ShardId, ShardMap, Sharding, Slot, hash_tag, reserved};
 use aryavarth_types::glob::{self, Prefix};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::Data;
+use crate::cluster::Cluster;
 use crate::error::CommandError;
 
 /// The error for a client that would take the keys of one node for all.
@@ -93,7 +93,7 @@ impl Scope {
 
     /// The keys that this node may write: those of the shards it leads.
     pub fn led(data: &Data) -> Scope {
-        Scope::by(data, |shards, shard| shards.of(shard).lease().is_some())
+        Scope::by(data, |cluster, shard| cluster.leased_term(shard).is_some())
     }
 
     /// Whether this node leads a shard that it may not write now, because the shard is being split
@@ -101,33 +101,21 @@ impl Scope {
     /// shard.
     pub fn is_hindered(data: &Data) -> bool {
         data.cluster.as_ref().is_some_and(|cluster| {
-            let map = cluster.shards.slots().map();
-            map.is_some_and(|map| map.shards().any(|shard| cluster.shards.of(shard).is_hindered()))
+            let map = cluster.shard_map();
+            map.is_some_and(|map| map.shards().any(|shard| cluster.is_hindered(shard)))
         })
-    }
-
-    /// Whether `CLUSTER SLOTS` of this node still names it as the leader of a shard that it has handed over.
-    pub fn is_advertised_wrongly(data: &Data) -> bool {
-        let Some(cluster) = data.cluster.as_ref().filter(|_| data.is_sharded()) else {
-            return false;
-        };
-        let view = cluster.views.newest();
-        let is_named =
-            |shard: &ShardId| view.myself.is_some_and(|it| view.leaders.get(shard) == Some(&it));
-        let mut shards = cluster.shards.slots().map().into_iter().flat_map(|map| map.shards());
-        shards.any(|shard| is_named(&shard) && cluster.shards.of(shard).lease().is_none())
     }
 
     /// The keys of all shards that this node has a replica of.
     pub fn held(data: &Data) -> Scope {
-        Scope::by(data, |shards, shard| shards.of(shard).group().is_some())
+        Scope::by(data, |cluster, shard| cluster.has_replica(shard))
     }
 
-    fn by(data: &Data, choose: impl Fn(&LocalShards, ShardId) -> bool) -> Scope {
-        let Some(cluster) = &data.cluster else { return Scope::All };
+    fn by(data: &Data, choose: impl Fn(&dyn Cluster, ShardId) -> bool) -> Scope {
+        let Some(cluster) = data.cluster() else { return Scope::All };
         // Before it is known which there are, none is here.
-        let map = cluster.shards.slots().map().unwrap_or(Sharding::DEFAULT.first());
-        Scope::Shards(Shards::of(map, |shard| choose(&cluster.shards, shard)))
+        let map = cluster.shard_map().unwrap_or(Sharding::DEFAULT.first());
+        Scope::Shards(Shards::of(map, |shard| choose(cluster, shard)))
     }
 
     /// Number of shards. A single server has one.
@@ -206,7 +194,7 @@ impl Scope {
             return Ok(0);
         }
         // A node may have some from its time as a single server.
-        let mut own = u64::from(keyspace.contains(aryavarth_topology::reserved::FUNCTIONS)?);
+        let mut own = u64::from(keyspace.contains(reserved::FUNCTIONS)?);
         let Scope::Shards(Shards { map, .. }) = self else { return Ok(own) };
         own += u64::from(keyspace.contains(reserved::TOPOLOGY)?);
         for shard in map.groups() {

@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_node::Clustered;
-use aryavarth_replication::RecordsLock;
 use aryavarth_types::elements::CollectionId;
 use aryavarth_write_path::{BatchId, Locked, QueueId, QueueIds, State};
 
 use crate::Data;
+use crate::cluster::{Cluster, RecordsLock};
 use crate::error::{CommandError, LOST};
 
 /// Time for the commands that have waited for a lock to run, before their keys are locked again.
@@ -112,12 +111,11 @@ impl Drop for WriteLock<'_> {
 /// # Errors
 /// If the records cannot be locked in time, as during a snapshot.
 pub fn lock_records(
-    cluster: Option<&Clustered>,
+    cluster: Option<&dyn Cluster>,
     queue_id: QueueId,
 ) -> Result<RecordsLock, CommandError> {
     for _ in 0..LOCK_ATTEMPTS {
-        let shards = cluster.map(|cluster| &cluster.shards);
-        if let Some(lock) = shards.and_then(|shards| shards.of(queue_id.shard()).lock_records()) {
+        if let Some(lock) = cluster.and_then(|it| it.try_lock_records(queue_id.shard())) {
             return Ok(lock);
         }
         std::thread::sleep(LOCK_INTERVAL);

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use aryavarth::{Appended, Durability, KvStore, gathering_time};
 use aryavarth_base::clock;
-use aryavarth_replication::{Activity, Progress, Watchdog};
+use aryavarth_base::progress::Progress;
 use parking_lot::{Condvar, Mutex};
 
 use super::{BatchError, BatchNumber, DurabilityPolicy, Proposed, QueueId, WriteQueues};
@@ -89,7 +89,7 @@ pub struct SyncQueue {
     running_sync: Progress,
     /// Bytes that were written since the last sync began, for which the watchdog allows extra time.
     unsynced_bytes: AtomicU64,
-    watchdog: OnceLock<Arc<Watchdog>>,
+    sync_size_listener: OnceLock<Box<dyn Fn(u64) + Send + Sync>>,
 }
 
 /// Requested syncs, by number.
@@ -110,13 +110,20 @@ impl SyncQueue {
         &self.metrics
     }
 
-    /// Lets `watchdog` watch the committer's thread and its syncs.
-    pub fn register_with(self: &Arc<Self>, watchdog: &Arc<Watchdog>) {
-        self.watchdog.get_or_init(|| Arc::clone(watchdog));
-        let queue = Arc::downgrade(self);
-        watchdog.watch(Activity::SyncThread, move || queue.upgrade()?.rounds.sample());
-        let queue = Arc::downgrade(self);
-        watchdog.watch(Activity::Disk, move || queue.upgrade()?.running_sync.sample());
+    /// Returns the counter that advances with each round of the committer's thread.
+    pub fn rounds(&self) -> &Progress {
+        &self.rounds
+    }
+
+    /// Returns the counter that is active while a sync runs.
+    pub fn running_sync(&self) -> &Progress {
+        &self.running_sync
+    }
+
+    /// Sets the function that is told how many bytes the running sync has to write, so that the
+    /// watchdog can give a large sync more time. Only the first call has an effect.
+    pub fn report_sync_sizes_to(&self, listener: impl Fn(u64) + Send + Sync + 'static) {
+        self.sync_size_listener.get_or_init(|| Box::new(listener));
     }
 
     /// Records that a batch of this size is written to the log, so that the next sync has to cover it.
@@ -125,8 +132,8 @@ impl SyncQueue {
     }
 
     fn allow_for_sync(&self, bytes: u64) {
-        if let Some(watchdog) = self.watchdog.get() {
-            watchdog.allow_for_sync(bytes);
+        if let Some(listener) = self.sync_size_listener.get() {
+            listener(bytes);
         }
     }
 

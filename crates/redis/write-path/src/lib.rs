@@ -10,7 +10,7 @@
 //!         open batch ── flush ──▶ Log::propose ──▶ in flight ──▶ committed: replies are sent
 //! ```
 //!
-//! A single server has a [`LocalLog`], a shard of a cluster a [`RaftLog`]. With either [`Log`], a
+//! A single server has a [`LocalLog`], a shard of a cluster a `RaftLog`. With either [`Log`], a
 //! reply that depends on a batch waits until the batch has completed, and becomes an error if the
 //! batch has failed.
 //!
@@ -46,7 +46,6 @@ mod pacing;
 pub mod planted;
 mod propose;
 mod queues;
-mod raft_log;
 mod replaced;
 mod waiters;
 mod watch;
@@ -57,8 +56,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use aryavarth::{Effect, Keyspace, KeyspaceNumber, Operation, Term, WriteBatch};
+use aryavarth_base::blocking::in_place;
 use aryavarth_base::clock;
-use aryavarth_replication::{Chain, in_place};
+use aryavarth_topology::Chain;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 pub use self::committer::{Committer, SyncQueue};
@@ -74,7 +74,6 @@ use self::overlay::Overlay;
 pub use self::queues::{
     BatchId, QueueGuard, QueueId, QueueIds, Routing, TouchedQueues, WriteQueues,
 };
-pub use self::raft_log::{CompletionSender, CompletionTask, RaftLog};
 use self::replaced::ReplacedElements;
 pub use self::waiters::{Awaited, Change, Waiter, Waiters, WrittenKey};
 pub use self::watch::WatchFlag;

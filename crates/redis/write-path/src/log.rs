@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use aryavarth::{Fullness, WriteBatch};
-use aryavarth_replication::{Backpressure, Chain};
+use aryavarth_topology::{Backpressure, Chain};
 
 use super::{BatchError, BatchNumber};
 

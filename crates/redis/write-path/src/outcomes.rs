@@ -84,23 +84,6 @@ impl From<aryavarth::Error> for BatchError {
     }
 }
 
-impl From<aryavarth_replication::Error> for BatchError {
-    fn from(error: aryavarth_replication::Error) -> BatchError {
-        use aryavarth_replication::Error;
-        match error {
-            Error::NotLeader { .. }
-            | Error::QuorumLost
-            | Error::NoSuchShard { .. }
-            | Error::Stopped => BatchError::NotLed,
-            Error::Store(error) => error.into(),
-            other => BatchError::Undecided(match other {
-                Error::Unknown { cause } => cause.to_owned(),
-                other => other.to_string(),
-            }),
-        }
-    }
-}
-
 /// Which batches have completed, and which of them have failed.
 #[derive(Debug, Default)]
 pub struct Outcomes {

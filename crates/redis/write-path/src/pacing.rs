@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use aryavarth_base::clock;
-use aryavarth_replication::Backpressure;
+use aryavarth_topology::Backpressure;
 
 use super::{CompletedBatches, State};
 

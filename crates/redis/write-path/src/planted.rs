@@ -1,7 +1,7 @@
 //! Planted bugs: the simulation must find each of them. A normal build has none. Those of a node
 //! are in its crate.
 
-aryavarth_node::planted_bugs! {
+aryavarth_base::planted_bugs! {
     /// The effects of failed batches stay visible.
     overlay_is_stale = StaleOverlay;
     /// `WATCH` watches only its first key.

@@ -25,8 +25,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use aryavarth::Reader;
-use aryavarth_node::LocalShards;
-use aryavarth_topology::{ShardCount, ShardId, ShardMap, Slot};
+use aryavarth_topology::{ShardCount, ShardId, ShardMap, Slot, Slots};
 use parking_lot::MutexGuard;
 
 use super::{BatchNumber, Log, Observed, State, WriteQueue};
@@ -105,7 +104,7 @@ pub enum Routing {
     One,
     /// Each shard of a cluster has a queue, and a key's slot determines its shard. Until the number
     /// of shards is known, only the first queue is used.
-    Slots(Arc<LocalShards>),
+    Slots(Arc<Slots>),
     /// A replicated server uses only the queue of the first shard.
     FirstShard,
     /// By the first byte of the key, for tests with several queues.
@@ -117,7 +116,7 @@ impl Routing {
     fn count(&self) -> u16 {
         match self {
             Routing::One | Routing::FirstShard => 1,
-            Routing::Slots(shards) => shards.slots().most().map_or(1, ShardCount::get),
+            Routing::Slots(slots) => slots.most().map_or(1, ShardCount::get),
             #[cfg(any(test, feature = "simulation"))]
             Routing::FirstByte { count } => *count,
         }
@@ -140,8 +139,8 @@ impl Routing {
                 let _ = key;
                 QueueId::FIRST
             }
-            Routing::Slots(shards) => {
-                let shard = key().and_then(|key| shards.slots().shard_of(Slot::of(key)));
+            Routing::Slots(slots) => {
+                let shard = key().and_then(|key| slots.shard_of(Slot::of(key)));
                 shard.map_or(QueueId::FIRST, QueueId::of)
             }
             #[cfg(any(test, feature = "simulation"))]
@@ -208,13 +207,9 @@ impl WriteQueues {
     /// The queues of the shards that exist now. Periodic work need not visit the others.
     pub fn in_use(&self) -> Vec<QueueId> {
         match &self.routing {
-            Routing::Slots(shards) => shards
-                .slots()
-                .map()
-                .into_iter()
-                .flat_map(ShardMap::shards)
-                .map(QueueId::of)
-                .collect(),
+            Routing::Slots(slots) => {
+                slots.map().into_iter().flat_map(ShardMap::shards).map(QueueId::of).collect()
+            }
             _ => self.queue_ids().collect(),
         }
     }

@@ -340,7 +340,7 @@ pub fn answer_for(
 ) -> CommandResult {
     let shards: Vec<Vec<u8>> = shards.iter().map(Vec::from).collect();
     let before = Led::with(data, &shards)?;
-    let map = data.cluster().and_then(|cluster| cluster.shards.slots().map()).ok_or(LOST)?;
+    let map = data.cluster().and_then(|cluster| cluster.shard_map()).ok_or(LOST)?;
     let mut is_asked = vec![false; usize::from(Slot::COUNT)];
     let mut queues = Vec::new();
     for it in ShardSlots::all(map).filter(|it| shards.contains(&it.to_string().into_bytes())) {

@@ -10,7 +10,6 @@
 //! | [`net`] | sockets, replies that wait, messages to workers |
 //! | [`stats`] | statistics of the commands that clients send |
 //! | [`clients`] | what other threads can read about a connection; messages for it |
-//! | [`tls`] | certificates and keys |
 
 #![allow(missing_docs, reason = "only the server uses this crate")]
 
@@ -19,4 +18,3 @@ pub mod net;
 pub mod notify;
 pub mod session;
 pub mod stats;
-pub mod tls;

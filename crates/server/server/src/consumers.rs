@@ -7,13 +7,14 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use aryavarth_base::clock;
+use aryavarth_base::progress::Progress;
 use aryavarth_connections::notify::expired_keys;
 use aryavarth_keyspace::bookkeeping::Bookkeeping;
 use aryavarth_keyspace::changes::{ChangeStream, Page, Query, ReadError, Start};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::{Data, Shutdown};
 use aryavarth_node::Clustered;
-use aryavarth_replication::{Activity, Progress};
+use aryavarth_replication::Activity;
 use aryavarth_resp::Reply;
 use aryavarth_topology::ShardId;
 use aryavarth_write_path::QueueId;

@@ -6,10 +6,11 @@ use std::path::PathBuf;
 
 use aryavarth_acl::FileError;
 use aryavarth_connections::net::listener::ListenError;
-use aryavarth_connections::tls::TlsProblem;
 use aryavarth_keyspace::databases::OpenError;
 use aryavarth_node::NodeError;
 use aryavarth_settings::{ConfigError, Place};
+
+use crate::tls::TlsProblem;
 
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -70,7 +71,9 @@ impl From<OpenError> for Error {
     fn from(error: OpenError) -> Error {
         match error {
             OpenError::Store(error) => error.into(),
-            OpenError::Cluster(error) => error.into(),
+            OpenError::Cluster(advice) => {
+                NodeError::Setting { setting: "cluster", detail: advice.to_owned() }.into()
+            }
             OpenError::OldData(advice) => Error::OldData(advice.to_owned()),
         }
     }

@@ -24,7 +24,6 @@ use std::thread::JoinHandle;
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
-use aryavarth_connections::tls::{self, Tls};
 use aryavarth_keyspace::Data;
 use aryavarth_node::Start;
 use aryavarth_resp::{Ahead, Caller, Decoded, Decoder, Limits, ProtocolError};
@@ -41,6 +40,7 @@ pub use self::search::search;
 pub use self::tunnel::tunnel;
 use crate::server::{LogState, Server};
 use crate::startup::{assemble, start_committer};
+use crate::tls::{self, Tls};
 use crate::worker::{IdleState, ManualWorker};
 
 /// Small, so that inputs reach them.

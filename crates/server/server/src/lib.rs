@@ -17,6 +17,7 @@
 mod admin;
 mod backup;
 mod catalog;
+mod cluster_adapters;
 mod cluster_wide;
 pub mod command;
 mod consumers;
@@ -50,6 +51,7 @@ mod shutdown_clients;
 pub mod simulation;
 mod startup;
 mod stop;
+mod tls;
 mod topology_settings;
 mod transient;
 mod version;

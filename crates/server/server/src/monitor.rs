@@ -20,6 +20,7 @@ use std::time::Duration;
 use aryavarth::Durability;
 use aryavarth_os::service_manager::KeepAlive;
 use aryavarth_replication::{Activity, Watchdog};
+use aryavarth_write_path::SyncQueue;
 
 use crate::server::Server;
 
@@ -49,6 +50,16 @@ impl Periodic {
     }
 }
 
+/// Lets `watchdog` watch the committer's thread and its syncs.
+fn watch_committer(watchdog: &Arc<Watchdog>, sync_queue: &Arc<SyncQueue>) {
+    let listener = Arc::clone(watchdog);
+    sync_queue.report_sync_sizes_to(move |bytes| listener.allow_for_sync(bytes));
+    let queue = Arc::downgrade(sync_queue);
+    watchdog.watch(Activity::SyncThread, move || queue.upgrade()?.rounds().sample());
+    let queue = Arc::downgrade(sync_queue);
+    watchdog.watch(Activity::Disk, move || queue.upgrade()?.running_sync().sample());
+}
+
 /// Registers the remaining counters of a server whose threads have started, and starts checking them.
 ///
 /// # Errors
@@ -60,7 +71,7 @@ pub(crate) fn start(server: &Server) -> io::Result<Periodic> {
     watchdog.watch(Activity::Eviction, move || data.upgrade()?.awaited_eviction_steps());
     match &server.cluster {
         Some(cluster) => watch_runtime(&watchdog, &cluster.runtime),
-        None => server.log.sync_queue.register_with(&watchdog),
+        None => watch_committer(&watchdog, &server.log.sync_queue),
     }
     let keep_alive = KeepAlive::requested();
     let interval = keep_alive.as_ref().map_or(CHECK_INTERVAL, KeepAlive::interval);

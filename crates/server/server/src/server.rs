@@ -2,6 +2,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `backups` | checks that a backup of this server is complete |
 //! | `build` | creates the state |
 //! | `catalog` | the catalog for workers; the cursors of its indexes |
 //! | `data_host` | what the server does for its data |
@@ -10,6 +11,7 @@
 //! | `publish` | messages for clients, also for those of other nodes |
 //! | `users`, `reconfigure` | loads users; applies changes of settings |
 
+mod backups;
 pub(crate) mod build;
 mod catalog;
 pub(crate) mod data_host;
@@ -30,7 +32,6 @@ use aryavarth_connections::notify::Notifier;
 use aryavarth_connections::session::Session;
 use aryavarth_connections::stats::Stats;
 use aryavarth_connections::stats::diagnostics::Diagnostics;
-use aryavarth_connections::tls::Tls;
 use aryavarth_indexer::Indexer;
 use aryavarth_keyspace::error::{CommandError, READ_ONLY_REPLICA};
 use aryavarth_keyspace::{Data, Sender};
@@ -38,7 +39,7 @@ use aryavarth_node::{Clustered, NodeError};
 use aryavarth_os::logging::Logging;
 use aryavarth_os::service_manager::{Progress, notify};
 use aryavarth_os::signals::Signal;
-use aryavarth_replication::Watchdog;
+use aryavarth_replication::{Timing, Watchdog};
 use aryavarth_resp::{Caller, Limits};
 use aryavarth_settings::{LiveConfig, Switch};
 use aryavarth_write_path::metrics::LogMetrics;
@@ -61,6 +62,7 @@ use crate::rdb_files::state::Checkpoints;
 use crate::scripting::Scripting;
 use crate::shutdown_clients::ShutdownClients;
 use crate::stop;
+use crate::tls::Tls;
 use crate::transient::{Place, Transience, TransientDisk};
 
 /// How writes reach the disk. A node of a cluster uses only the metrics.
@@ -257,6 +259,16 @@ impl Server {
     /// Whether the node of a cluster has not started yet. Clients are answered `-LOADING` until then.
     pub fn is_starting(&self) -> bool {
         self.cluster.as_deref().is_some_and(Clustered::is_starting)
+    }
+
+    /// Returns the node of this server if it belongs to a sharded cluster.
+    pub(crate) fn sharded_cluster(&self) -> Option<&Clustered> {
+        self.cluster.as_deref().filter(|_| self.data.is_sharded())
+    }
+
+    /// Returns the timeouts between nodes, or their defaults on a standalone server.
+    pub(crate) fn timing(&self) -> Timing {
+        self.cluster.as_ref().map(|cluster| cluster.timing).unwrap_or_default()
     }
 
     // --- who may come in ---

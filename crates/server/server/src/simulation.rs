@@ -11,10 +11,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 use aryavarth::{KvStore, Options};
+use aryavarth_base::progress::Progress;
 use aryavarth_connections::clients::Origin;
 pub use aryavarth_connections::net::ClientEnd;
 use aryavarth_connections::net::{Message, Socket, Wire};
-use aryavarth_connections::tls::{self, Tls};
 use aryavarth_keyspace::{eviction, sweep};
 pub use aryavarth_node::simulation::{Simulated, Watcher};
 use aryavarth_node::{
@@ -22,7 +22,7 @@ use aryavarth_node::{
     NodeError, Start, Summary, Views, open_or_replace,
 };
 use aryavarth_replication::simulation::Host;
-use aryavarth_replication::{Activity, Group, Progress, Secret, Timing};
+use aryavarth_replication::{Activity, Group, Secret, Timing};
 use aryavarth_settings::{Config, Sources};
 use aryavarth_topology::{Address, ClusterVersion, NodeId, ShardId, Topology};
 use aryavarth_write_path::metrics::LogMetrics;
@@ -36,6 +36,7 @@ use crate::monitor::PROBE_INTERVAL;
 use crate::server::Server;
 use crate::server::build::{Parts, build};
 use crate::startup::clustered::{complete_batches, create_write_queues, wake_on_route_changes};
+use crate::tls::{self, Tls};
 use crate::worker::serve_simulated;
 
 /// The parameters of a simulated server.
@@ -122,13 +123,14 @@ impl SimServer {
         let clustered = Clustered {
             timing,
             node: OnceLock::new(),
+            store: store.clone(),
             shards: Arc::clone(&shards),
             views: Arc::clone(&views),
             runtime: tokio::runtime::Handle::current(),
         };
         let parts = Parts {
             store: store.clone(),
-            write_queues,
+            write_queues: write_queues.clone(),
             cluster: Some(clustered),
             durability: Arc::new(DurabilityPolicy::new(config.durability)),
             sync_queue: Arc::new(SyncQueue::new(Arc::clone(&log_metrics))),
@@ -137,7 +139,7 @@ impl SimServer {
         let server = build(parts, registry::specs(), config, &Sources::default(), tls)?;
         let waker =
             serve_simulated(&server, &machine).map_err(Error::io("create an event loop"))?;
-        machine.spawn(complete_batches(completion_task, &server.data, &server.workers));
+        machine.spawn(complete_batches(completion_task, write_queues, &server.workers));
         wake_on_route_changes(&shards, &server.workers);
         machine.spawn(sweep::run_simulated(Arc::downgrade(&server.data)));
         machine.spawn(eviction::run_simulated(Arc::downgrade(&server.data)));

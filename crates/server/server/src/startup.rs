@@ -18,7 +18,6 @@ use aryavarth::disk::{Disk, OsDisk};
 use aryavarth::{Durability, KvStore, Timekeeper};
 use aryavarth_connections::net::Message;
 use aryavarth_connections::net::listener::{Encryption, Listener};
-use aryavarth_connections::tls::{self, Tls};
 use aryavarth_keyspace::{eviction, sweep};
 use aryavarth_node::{
     ClusterOptions, DataDir, NodeError, Start, open_or_replace, refuse_directory_of_node, runtime,
@@ -44,6 +43,7 @@ use crate::rdb_files::{self, Found, LoadError, divergence, own_files, schedule, 
 use crate::sentinel::Sentinel;
 use crate::server::Server;
 use crate::server::build::{Parts, build, worker_count};
+use crate::tls::{self, Tls};
 use crate::transient::TransientDisk;
 use crate::worker::{self, Worker, prepare_workers};
 use crate::{backup, consumers, memory_budget, memory_report, replacement, resources};
@@ -104,7 +104,7 @@ impl Running {
         drop(self.sentinel);
         self.server.data.begin_closing();
         self.server.jobs.refuse_all_waiting();
-        drain::recall_forwarded(&self.server.data);
+        drain::recall_forwarded(&self.server);
         for worker in self.server.workers.all() {
             worker.send(Message::Stop);
         }

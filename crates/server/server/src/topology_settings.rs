@@ -4,6 +4,8 @@ use aryavarth_keyspace::error::{CommandError, CommandResult, LOADING};
 use aryavarth_node::{AdminRequest, Clustered};
 use aryavarth_replication::Timeout;
 
+use crate::cluster_adapters::command_error;
+
 /// How long to wait until this node knows a new value.
 const NEWS_TIMEOUT: Timeout = Timeout::from_secs(2);
 /// Maximum number of attempts to change a value that other nodes change too.
@@ -28,7 +30,7 @@ pub(crate) fn replace(
     }
     let node = cluster.node.get().ok_or(LOADING)?;
     let request = AdminRequest::SetSetting { name: name.to_owned(), old: old.clone(), new };
-    node.request(request).map_err(CommandError::of_node)?;
+    node.request(request).map_err(command_error)?;
     await_other(cluster, name, old.as_deref());
     Ok(())
 }
@@ -41,7 +43,7 @@ pub(crate) fn confirm(cluster: &Clustered, name: &str, value: String) -> Command
     let old = Some(value.clone());
     let new = Some(value);
     let request = AdminRequest::SetSetting { name: name.to_owned(), old, new };
-    cluster.node.get().ok_or(LOADING)?.request(request).map(drop).map_err(CommandError::of_node)
+    cluster.node.get().ok_or(LOADING)?.request(request).map(drop).map_err(command_error)
 }
 
 /// Replaces a value by the one that `compute` returns. Starts again if another node has changed the

@@ -47,6 +47,7 @@ mod wake_tests;
 #[cfg(test)]
 mod write_path_tests;
 
+use aryavarth_base::progress::Progress;
 use aryavarth_connections::clients::{ConnectionEvent, Origin};
 use aryavarth_connections::net::handle::{Message, Waker, WorkerHandle};
 use aryavarth_connections::net::listener::Listener;
@@ -64,7 +65,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use aryavarth_base::clock;
-use aryavarth_replication::{Activity, Progress};
+use aryavarth_replication::Activity;
 use aryavarth_resp::Ahead;
 use aryavarth_write_path::TouchedQueues;
 use mio::{Events, Poll, Token};

@@ -5,13 +5,11 @@
 
 use std::ops::RangeInclusive;
 
-use aryavarth::KvStore;
 use aryavarth_replication::{Term, split};
-use aryavarth_topology::{Address, NodeId, ShardId, Slot};
+use aryavarth_topology::{Address, NodeId, ShardId, Slot, slots_of};
 
 use crate::clustered::Clustered;
 use crate::local_shards::Authority;
-use crate::slots::slots_of;
 
 /// Why a backup cannot begin or end here.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -37,8 +35,8 @@ pub struct ShardBackup {
 }
 
 impl Clustered {
-    /// The shard that owns `slot`, if this node leads it. `store` is this node's.
-    pub fn begin_backup(&self, store: &KvStore, slot: Slot) -> Result<ShardBackup, NoBackup> {
+    /// The shard that owns `slot`, if this node leads it.
+    pub fn begin_backup(&self, slot: Slot) -> Result<ShardBackup, NoBackup> {
         let shard = self.shards.slots().shard_of(slot).ok_or(NoBackup::NoCluster)?;
         let local = self.shards.of(shard);
         let Some(lease) = local.lease() else {
@@ -47,33 +45,29 @@ impl Clustered {
                 None => NoBackup::Leaderless(shard),
             });
         };
-        let slots = self.own_slots(store, shard)?.filter(|slots| slots.contains(&slot.number()));
+        let slots = self.own_slots(shard)?.filter(|slots| slots.contains(&slot.number()));
         Ok(ShardBackup { shard, slots: slots.ok_or(NoBackup::Split)?, term: lease.term })
     }
 
     /// All shards that this node leads.
-    pub fn begin_backups(&self, store: &KvStore) -> Result<Vec<ShardBackup>, NoBackup> {
+    pub fn begin_backups(&self) -> Result<Vec<ShardBackup>, NoBackup> {
         let map = self.shards.slots().map().ok_or(NoBackup::NoCluster)?;
         let first_slots = self.shards.led().filter_map(|it| Slot::new(*map.slots_of(it)?.start()));
-        first_slots.map(|slot| self.begin_backup(store, slot)).collect()
+        first_slots.map(|slot| self.begin_backup(slot)).collect()
     }
 
     /// Checks that this node has led the shard, with the same slots, since its backup began.
-    pub fn check_backup(&self, store: &KvStore, backup: &ShardBackup) -> Result<(), NoBackup> {
+    pub fn check_backup(&self, backup: &ShardBackup) -> Result<(), NoBackup> {
         if self.shards.of(backup.shard).lease().is_none_or(|it| it.term != backup.term) {
             return Err(NoBackup::Leaderless(backup.shard));
         }
-        let is_same = self.own_slots(store, backup.shard)?.as_ref() == Some(&backup.slots);
+        let is_same = self.own_slots(backup.shard)?.as_ref() == Some(&backup.slots);
         if is_same { Ok(()) } else { Err(NoBackup::Split) }
     }
 
     /// The topology may not know of a split yet.
-    fn own_slots(
-        &self,
-        store: &KvStore,
-        shard: ShardId,
-    ) -> aryavarth::Result<Option<RangeInclusive<u16>>> {
-        Ok(slots_of(self.shards.slots(), shard, &split::split_off(store, shard)?))
+    fn own_slots(&self, shard: ShardId) -> aryavarth::Result<Option<RangeInclusive<u16>>> {
+        Ok(slots_of(self.shards.slots(), shard, &split::split_off(&self.store, shard)?))
     }
 
     /// The address for clients of the shard's leader, if another node is known to lead it.

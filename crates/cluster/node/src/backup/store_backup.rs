@@ -10,7 +10,6 @@
 
 use std::collections::BTreeMap;
 
-use aryavarth::KvStore;
 use aryavarth_topology::{META_GROUP, ShardId};
 use futures_util::future::join_all;
 
@@ -43,14 +42,14 @@ pub enum NotWhole {
 }
 
 impl Clustered {
-    /// Runs `copy`, which copies `store`, this node's. Blocks.
+    /// Runs `copy`, which copies the store of this node. Blocks.
     ///
     /// # Errors
     /// [`NotWhole`]: nothing was copied, or the copy must be discarded.
-    pub fn copy_whole<T>(&self, store: &KvStore, copy: impl FnOnce() -> T) -> Result<T, NotWhole> {
+    pub fn copy_whole<T>(&self, copy: impl FnOnce() -> T) -> Result<T, NotWhole> {
         let before = self.runtime.block_on(self.whole_replicas())?;
         // An import together with the copies of other nodes would bring these keys back.
-        if let Some(shard) = store.left_behind().first() {
+        if let Some(shard) = self.store.left_behind().first() {
             return Err(NotWhole::Leaves(*shard));
         }
         let copied = copy();

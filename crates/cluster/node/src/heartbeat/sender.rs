@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{KvStore, Stats};
-use aryavarth_replication::{Error, Refusal, Timeout, in_place};
+use aryavarth_base::blocking::in_place;
+use aryavarth_replication::{Error, Refusal, Timeout};
 use aryavarth_topology::{
     CHANGES, Database, ELEMENTS, META_GROUP, NodeId, NodeState, Topology, Zone,
 };

@@ -13,12 +13,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use aryavarth::{DeadlineWatcher, KvStore, UnixMillis};
-use aryavarth_topology::{ShardId, Slot};
+use aryavarth_topology::{ShardId, Slot, Slots};
 use parking_lot::Mutex;
 
 use crate::local_shards::LocalShards;
 use crate::reserved;
-use crate::slots::Slots;
 
 const SECOND: u64 = 1000;
 /// Deadlines within this many milliseconds are near. Longer than two passes of the sweep.

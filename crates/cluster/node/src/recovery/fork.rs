@@ -28,7 +28,7 @@ use aryavarth_replication::engine::forced::{self, Restart};
 use aryavarth_replication::{EngineStore, EntryId, NodeStore};
 use aryavarth_topology::{
     Address, Change, ClusterId, ClusterVersion, META_GROUP, Mode, Node, NodeId, NodeState, ShardId,
-    Sharding, Topology,
+    Sharding, Slots, Topology,
 };
 
 use super::plan::{Plan, Scope, Source, Survivors};
@@ -42,7 +42,6 @@ use crate::messages::recovery::Survivor;
 use crate::meta_group::stored_topology;
 use crate::repair::{differences, replacement};
 use crate::shards::splitting;
-use crate::slots::Slots;
 use crate::{exclusion, reserved};
 
 /// The cluster that [`fork`] has created.

@@ -13,7 +13,7 @@ use aryavarth::{
     EntryIndex, EntryRef, KeyClues, ScanStatus, Snapshot, SnapshotScan, UnixMillis, WriteBatch,
 };
 use aryavarth_replication::{Group, Mark, ShardData, Timeout};
-use aryavarth_topology::ShardId;
+use aryavarth_topology::{ShardId, Slots};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -26,7 +26,6 @@ use super::messages::{later, response};
 use crate::error::NodeError;
 use crate::repair::service::RepairService;
 use crate::reserved;
-use crate::slots::Slots;
 use crate::tasks::{blocking, spawn};
 
 const MAX_SESSIONS: usize = 16;

@@ -25,9 +25,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{Fullness, Stats};
-use aryavarth_replication::{
-    EntryIndex, Group, GroupStatus, MemberStatus, Node, Role, Timeout, in_place,
-};
+use aryavarth_base::blocking::in_place;
+use aryavarth_replication::{EntryIndex, Group, GroupStatus, MemberStatus, Node, Role, Timeout};
 use aryavarth_topology::{META_GROUP, NodeId, ShardId, Usages};
 use parking_lot::Mutex;
 

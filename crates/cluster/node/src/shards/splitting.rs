@@ -23,7 +23,9 @@ use aryavarth_replication::{
     Basis, EngineStore, Group, MemberRole, Node, NodeId, NodeStore, Role, Term, Timeout, split,
 };
 use aryavarth_topology::reserved::changes_head;
-use aryavarth_topology::{CHANGES, META_GROUP, ShardId, Sharding, Slot, log_group};
+use aryavarth_topology::{
+    CHANGES, META_GROUP, ShardId, Sharding, Slot, Slots, log_group, slots_of,
+};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -31,7 +33,6 @@ use crate::error::NodeError;
 use crate::leadership::transfer::ClosedShard;
 use crate::local_shards::LocalShard;
 use crate::shards::service::ReplicaService;
-use crate::slots::{Slots, slots_of};
 use crate::tasks::spawn;
 use crate::{planted, reserved};
 

@@ -17,13 +17,14 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
 use aryavarth::{Error, Result};
+use aryavarth_base::progress::{OperationGuard, Progress};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::oneshot;
 
 #[cfg(feature = "simulation")]
 use crate::simulation::Host;
-use crate::watchdog::{Activity, OperationGuard, Progress, Watchdog};
+use crate::watchdog::{Activity, Watchdog};
 
 /// Bytes per second of the slowest disk that does not count as stalled.
 pub(crate) const SLOWEST_DISK: u64 = 4 << 20;

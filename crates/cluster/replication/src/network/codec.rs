@@ -10,12 +10,11 @@
 
 use std::marker::PhantomData;
 
+use aryavarth_base::blocking::in_place;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
-
-use crate::runtime;
 
 /// Maximum length of a message that is copied and checked in a fraction of a millisecond, in bytes.
 const SHORT: usize = 1 << 20;
@@ -92,7 +91,7 @@ impl<U: Message + Default> Decoder for Opener<U> {
 /// Lets other threads serve the other tasks during `work` on a message of `length` bytes, if that is
 /// long.
 fn unless_short<T>(length: usize, work: impl FnOnce() -> T) -> T {
-    if length > SHORT { runtime::in_place(work) } else { work() }
+    if length > SHORT { in_place(work) } else { work() }
 }
 
 /// Replaces the content of `to` by the message and its checksum.

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use aryavarth_base::blocking::in_place;
 use aryavarth_raft::Response;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
@@ -137,7 +138,7 @@ impl Listener {
         // On this thread: a later request must not reach the group before this one.
         let request = match length {
             ..=DECODED_INLINE => wire::to_request(request),
-            _ => runtime::in_place(|| wire::to_request(request)),
+            _ => in_place(|| wire::to_request(request)),
         };
         match request {
             Ok(request) => replica.receive(request, respond),

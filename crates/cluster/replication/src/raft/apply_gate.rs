@@ -63,10 +63,7 @@ pub(crate) struct Gate {
 }
 
 /// The records do not change while it is held.
-#[derive(Debug)]
-pub struct RecordsLock {
-    _records: OwnedRwLockReadGuard<()>,
-}
+pub type RecordsLock = OwnedRwLockReadGuard<()>;
 
 /// A snapshot that is being received.
 #[derive(Debug)]
@@ -237,8 +234,7 @@ impl Gate {
 
     /// Keeps the records unchanged. `None` if they are changing now.
     pub fn lock_records(&self) -> Option<RecordsLock> {
-        let records = Arc::clone(&self.records).try_read_owned().ok()?;
-        Some(RecordsLock { _records: records })
+        Arc::clone(&self.records).try_read_owned().ok()
     }
 
     /// The number of snapshots received; `None` while one is being received.

@@ -12,14 +12,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+use aryavarth_topology::Backpressure;
+
 use crate::entry_log::{EntryId, Term};
 use crate::raft::backlog::Backlog;
-use crate::raft::backpressure::Backpressure;
 use crate::raft::entry::Raft;
 use crate::raft::timing::{Timeout, Timing};
 use crate::runtime::Moment;
 use crate::security::identity::NodeId;
 
+/// The backlog towards which [`Backpressure`] steers a majority of the replicas.
+const TARGET_BACKLOG: Timeout = Timeout::from_millis(750);
 /// A replica with a longer delay is *behind*. With an election of 2 s, and a second for the report,
 /// a failure then could stop writes for more than 5 s.
 const MAX_DELAY: Timeout = Timeout::from_secs(2);
@@ -173,8 +176,10 @@ impl Delays {
                 rate = rate.into_iter().chain(own).min();
             }
         }
-        (backlog.is_some() || rate.is_some())
-            .then(|| Backpressure::new(backlog.unwrap_or_default(), rate, timing))
+        (backlog.is_some() || rate.is_some()).then(|| {
+            let Backlog { time, effect_time, .. } = backlog.unwrap_or_default();
+            Backpressure { backlog: time, effect_time, rate, target: timing.of(TARGET_BACKLOG) }
+        })
     }
 
     fn backlog_of_majority(&self, voters: &BTreeSet<NodeId>, timing: Timing) -> Option<Backlog> {

@@ -24,7 +24,6 @@
 //! | `needed.rs` | the first entry that some member may lack |
 //! | `backlog.rs` | how long a replica needs to apply what it has stored |
 //! | `delays.rs` | which followers are too far behind to replace another replica |
-//! | `backpressure.rs` | the pace of writes that a majority can apply |
 //! | `disk_space.rs` | whether a majority has space for more |
 //! | `admission.rs` | a replica accepts only entries for which its disk has room |
 //! | `stepping_down.rs` | a leader with a corrupt log steps down |
@@ -36,7 +35,6 @@ pub(crate) mod admission;
 pub(crate) mod applier;
 pub(crate) mod apply_gate;
 pub(crate) mod backlog;
-pub(crate) mod backpressure;
 pub(crate) mod delays;
 pub(crate) mod disk_space;
 pub(crate) mod entry;

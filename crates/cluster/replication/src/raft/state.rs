@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use aryavarth_raft::{Idle, Membership, Obstacle, Output, Reply, Response};
-use aryavarth_topology::group_name;
+use aryavarth_topology::{Chain, group_name};
 use tokio::sync::watch;
 
 use crate::entry_log::{EntryId, EntryIndex, ShardId};
@@ -13,7 +13,6 @@ use crate::raft::backlog::{Backlog, BacklogMeter};
 use crate::raft::delays::Delays;
 use crate::raft::disk_space::DiskSpace;
 use crate::raft::entry::{Outgoing, Raft, Write};
-use crate::raft::group::Chain;
 use crate::raft::group::key_watch::Unwritten;
 use crate::raft::needed;
 use crate::raft::replica::Respond;

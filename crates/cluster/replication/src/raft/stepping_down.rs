@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::Fullness;
+use aryavarth_base::progress::Progress;
 use aryavarth_raft::{OnTimeout, Time};
 use aryavarth_topology::group_name;
 
@@ -41,7 +42,7 @@ use crate::raft::replica::{NodeContext, Replica};
 use crate::raft::state::State;
 use crate::raft::status::Role;
 use crate::security::identity::NodeId;
-use crate::watchdog::{Activity, Progress, Watchdog};
+use crate::watchdog::{Activity, Watchdog};
 
 /// Interval between attempts to step down.
 const INTERVAL: Duration = Duration::from_millis(250);

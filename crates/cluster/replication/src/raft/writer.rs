@@ -14,9 +14,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-#[cfg(feature = "simulation")]
 use aryavarth::planted::{Planted, is_planted};
 use aryavarth::{Effect, Fullness};
+#[cfg(feature = "simulation")]
+use aryavarth_base::blocking::in_place;
 use aryavarth_raft::{Delivery, Role, WriteCount};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
@@ -174,7 +175,7 @@ impl Writer {
         let entries = match work {
             ..=INLINE_WORK if self.replica.store.fullness() < Fullness::Tight => write()?,
             // On a full disk, an append waits for compaction.
-            ..=INLINE_WORK => runtime::in_place(write)?,
+            ..=INLINE_WORK => in_place(write)?,
             _ => runtime::blocking(write).await.map_err(fenced)??,
         };
         #[cfg(feature = "simulation")]
@@ -238,7 +239,7 @@ impl Writer {
         assert!(entries.is_sorted_by(follows), "the cache and the log have no gaps");
         let work: usize = entries.iter().map(work_of).sum();
         match self.replica.step(|state| state.raft.send_entries(delivery, entries))? {
-            Some(request) if work > INLINE_WORK => runtime::in_place(|| self.replica.send(request)),
+            Some(request) if work > INLINE_WORK => in_place(|| self.replica.send(request)),
             Some(request) => self.replica.send(request),
             None => {}
         }

@@ -19,6 +19,7 @@ use std::time::Duration;
 use aryavarth::disk::sim::Random;
 use aryavarth::planted::{Planted, is_planted};
 use aryavarth_base::clock::install_simulated_clock;
+use aryavarth_base::simulation::install_random_source;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::Instant;
@@ -86,6 +87,7 @@ impl Host {
     /// A machine whose clock shows `shown` and runs at `rate` millionths of the true rate.
     pub fn new(seed: u64, shown: Duration, rate: u32, pace: Pace) -> Host {
         install_simulated_clock(|| Host::current().map(|host| host.now()));
+        install_random_source(|| Host::current().map(|host| host.random()));
         let clock = Clock { at: Instant::now(), shown, rate };
         let sleepers = Vec::new();
         let tasks = Vec::new();

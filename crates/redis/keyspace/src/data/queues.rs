@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use aryavarth::WriteBatch;
 use aryavarth_write_path::{
-    BatchError, BatchId, Committer, CompletionTask, DurabilityPolicy, Note, Outcomes, QueueGuard,
-    QueueId, QueueIds, State, SyncQueue, TouchedQueues, Waiter,
+    BatchError, BatchId, Committer, DurabilityPolicy, Note, Outcomes, QueueGuard, QueueId,
+    QueueIds, State, SyncQueue, TouchedQueues, Waiter,
 };
 use parking_lot::MutexGuard;
 
@@ -78,15 +78,6 @@ impl Data {
             queue,
             policy,
         }
-    }
-
-    /// Completes the batches that a cluster has committed, and then calls `wake`.
-    pub fn complete_batches<W: Fn() + Send + 'static>(
-        &self,
-        task: CompletionTask,
-        wake: W,
-    ) -> impl Future<Output = ()> + Send + use<W> {
-        task.run(self.write_queues.clone(), wake)
     }
 
     // --- with a lock ---

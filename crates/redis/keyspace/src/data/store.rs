@@ -7,10 +7,8 @@ use aryavarth::{
     BackupReport, EntryRef, ExpiryClock, Misses, Removal, Result, Sequence, Snapshot, Space, Stats,
     UnixMillis,
 };
-use aryavarth_node::{NoBackup, NotWhole, ShardBackup};
-use aryavarth_replication::Term;
-use aryavarth_topology::{Database, ShardId, Slot};
-use aryavarth_types::dump::{self, ALL_SLOTS};
+use aryavarth_topology::Database;
+use aryavarth_types::dump;
 
 use super::Data;
 use crate::changes::ChangeStream;
@@ -172,39 +170,5 @@ impl Data {
     /// Copies the store of this node, whichever shards it has.
     pub fn copy_store(&self, directory: impl AsRef<Path>) -> Result<BackupReport> {
         self.store.backup(directory)
-    }
-
-    /// Copies the store.
-    ///
-    /// # Errors
-    /// The outer one if this node lacks a part of the cluster's data.
-    pub fn copy_all_data(
-        &self,
-        directory: &Path,
-    ) -> std::result::Result<Result<BackupReport>, NotWhole> {
-        match &self.cluster {
-            Some(cluster) => cluster.copy_whole(&self.store, || self.copy_store(directory)),
-            None => Ok(self.copy_store(directory)),
-        }
-    }
-
-    /// The shard that owns `slot`, or without one, all that this node leads.
-    pub fn begin_backups(
-        &self,
-        slot: Option<Slot>,
-    ) -> std::result::Result<Vec<ShardBackup>, NoBackup> {
-        match (&self.cluster, slot) {
-            (Some(cluster), Some(slot)) => Ok(vec![cluster.begin_backup(&self.store, slot)?]),
-            (Some(cluster), None) => cluster.begin_backups(&self.store),
-            (None, _) => {
-                Ok(vec![ShardBackup { shard: ShardId(1), slots: ALL_SLOTS, term: Term(0) }])
-            }
-        }
-    }
-
-    /// Checks that this node has led these shards without a break, and that none was split.
-    pub fn check_backups(&self, shards: &[ShardBackup]) -> std::result::Result<(), NoBackup> {
-        let Some(cluster) = &self.cluster else { return Ok(()) };
-        shards.iter().try_for_each(|shard| cluster.check_backup(&self.store, shard))
     }
 }

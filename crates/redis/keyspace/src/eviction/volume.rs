@@ -40,8 +40,8 @@ pub fn is_short_here(data: &Data) -> bool {
 /// In a cluster, only the majority of each shard that this node leads matters.
 fn is_short(data: &Data) -> bool {
     let Some(cluster) = &data.cluster else { return is_short_here(data) };
-    data.write_queues.in_use().into_iter().any(|queue_id| {
-        let local = cluster.shards.of(queue_id.shard());
-        local.lease().is_some() && local.group().is_some_and(|group| !group.has_ample_space())
-    })
+    data.write_queues
+        .in_use()
+        .into_iter()
+        .any(|queue_id| cluster.is_short_of_space(queue_id.shard()))
 }

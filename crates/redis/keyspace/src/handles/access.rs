@@ -2,7 +2,6 @@
 
 use aryavarth::{Claim, Keyspace, Reader, Snapshot, Term, UnixMillis};
 use aryavarth_base::containment::uncontained;
-use aryavarth_replication::RecordsLock;
 use aryavarth_topology::Database;
 use aryavarth_write_path::{QueueGuard, QueueId, RequestStart, State, WriteQueue};
 
@@ -12,6 +11,7 @@ use super::context::Mode;
 use super::tally::Tally;
 use super::work::{ElementReads, Thread};
 use crate::blocks::Editor;
+use crate::cluster::RecordsLock;
 use crate::error::CommandError;
 use crate::memory::Metered;
 use crate::{Data, Lookups, Sender};

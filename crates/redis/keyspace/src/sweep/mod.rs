@@ -313,7 +313,7 @@ pub(crate) fn queue_of(data: &Data, id: CollectionId) -> QueueId {
 }
 
 fn is_followed(data: &Data, queue_id: QueueId) -> bool {
-    data.cluster.as_ref().is_some_and(|it| it.shards.of(queue_id.shard()).lease().is_none())
+    data.cluster.as_ref().is_some_and(|it| it.leased_term(queue_id.shard()).is_none())
 }
 
 #[cfg(test)]

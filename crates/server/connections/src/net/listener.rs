@@ -11,13 +11,17 @@ use aryavarth_settings::{Absence, Config};
 use mio::event::Source;
 use mio::net::{TcpListener, TcpStream, UnixListener};
 use mio::{Interest, Registry, Token};
+use parking_lot::RwLock;
 use rustix::fs::{FileType, Mode};
+use rustls::ServerConfig;
 use socket2::{Domain, Protocol, SockAddr, SockRef, Socket as RawSocket, TcpKeepalive, Type};
 
 use super::socket::Socket;
 use super::tls_socket::TlsSocket;
 use crate::clients::Origin;
-use crate::tls::SharedTls;
+
+/// The TLS configuration of new connections; replaced as a whole when certificates change.
+pub type SharedTls = Arc<RwLock<Arc<ServerConfig>>>;
 
 /// Unanswered keepalive probes before a peer counts as dead.
 const PROBES: u32 = 3;

@@ -4,7 +4,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth::Fullness;
-use aryavarth_keyspace::Data;
 use aryavarth_node::{Clustered, LOST_MAJORITY_ADVICE, NodeError};
 use aryavarth_replication::{Group, Role, Stall};
 use aryavarth_topology::{META_GROUP, Mode};
@@ -12,7 +11,7 @@ use aryavarth_write_path::BatchError;
 
 use super::ServerSlot;
 use crate::search::status::unfinished_start;
-use crate::server::{LogState, Server};
+use crate::server::Server;
 
 /// Maximum number of shards that a message names.
 const MAX_NAMED: usize = 16;
@@ -99,7 +98,7 @@ impl Health {
         let problem = find_problem(&server);
         let of_backup = || server.backups.problem(&server.config.current()).map(Trouble::Backup);
         let of_save = || save_problem(&server).map(Trouble::Save);
-        let trouble = trouble(&server.data, &server.log).or_else(of_backup).or_else(of_save);
+        let trouble = trouble(&server).or_else(of_backup).or_else(of_save);
         Health { phase: Phase::Serving, trouble, problem }
     }
 
@@ -198,8 +197,9 @@ pub(super) fn save_problem(server: &Server) -> Option<String> {
     server.checkpoints.failure().map(|why| format!("save failing: {why}")).or_else(of_rewrite)
 }
 
-pub fn trouble(data: &Data, log: &LogState) -> Option<Trouble> {
-    let member = data.cluster().and_then(Clustered::member);
+pub fn trouble(server: &Server) -> Option<Trouble> {
+    let Server { data, log, .. } = server;
+    let member = server.cluster.as_deref().and_then(Clustered::member);
     if member.is_some_and(|member| member.is_disk_full()) {
         return Some(Trouble::DiskFull(BatchError::DiskFull.to_string()));
     }

@@ -24,7 +24,6 @@ use std::time::Duration;
 use aryavarth_base::clock;
 use aryavarth_connections::clients::ConnectionEvent;
 use aryavarth_connections::stats::{CommandTotals, Stats};
-use aryavarth_connections::tls::expiry::Expiry;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::handles::all_keys::{self, Accuracy};
 use aryavarth_os::{logging, process};
@@ -49,6 +48,7 @@ use crate::command::server::info;
 use crate::memory_budget;
 use crate::rdb_files::state::Checkpoints;
 use crate::server::{LogState, Server};
+use crate::tls::expiry::Expiry;
 
 /// All metrics, in the OpenMetrics format. May wait for the disk.
 pub fn text(slot: &ServerSlot) -> Result<String, fmt::Error> {

@@ -5,8 +5,6 @@ use std::sync::atomic::Ordering;
 use aryavarth_base::clock;
 use aryavarth_connections::clients::{Clients, ConnectionEvent};
 use aryavarth_connections::stats::Stats;
-use aryavarth_connections::tls::Tls;
-use aryavarth_connections::tls::expiry::Expiry;
 use aryavarth_keyspace::Data;
 use aryavarth_node::ExpiringCertificate;
 use aryavarth_node::status::Problem;
@@ -21,6 +19,8 @@ use crate::backup::state::BackupProgress;
 use crate::command::registry;
 use crate::rdb_files::state::Checkpoints;
 use crate::server::{LogState, Server};
+use crate::tls::Tls;
+use crate::tls::expiry::Expiry;
 
 /// Contains only the phase and the process while there is no server.
 pub fn object(slot: &ServerSlot) -> Value {

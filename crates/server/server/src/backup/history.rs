@@ -16,6 +16,7 @@ use aryavarth_keyspace::Data;
 use aryavarth_node::reserved::BACKUP_HISTORY_SETTING as SETTING;
 use aryavarth_topology::CHANGES;
 
+use crate::server::Server;
 use crate::topology_settings;
 
 /// The key in the keyspace of changes. Its value is `ID GENERATION`.
@@ -26,17 +27,17 @@ fn new_id() -> Result<String> {
 }
 
 /// The id, if there is one yet.
-pub(super) fn current(data: &Data) -> Result<Option<String>> {
-    let Some(cluster) = data.cluster() else { return Ok(stored(data)?.map(|(id, _)| id)) };
+pub(super) fn current(server: &Server) -> Result<Option<String>> {
+    let Some(cluster) = &server.cluster else { return Ok(stored(&server.data)?.map(|(id, _)| id)) };
     let own = || Some(format!("{:016x}", cluster.views.newest().topology.as_ref()?.cluster().0));
     Ok(topology_settings::get(cluster, SETTING).or_else(own))
 }
 
 /// Begins a new history, unless another leader has replaced `old` already.
-pub(super) fn replace(data: &Data, old: Option<&str>) -> Result<()> {
-    let Some(cluster) = data.cluster() else { return store(data, &new_id()?, 0) };
+pub(super) fn replace(server: &Server, old: Option<&str>) -> Result<()> {
+    let Some(cluster) = &server.cluster else { return store(&server.data, &new_id()?, 0) };
     let setting = topology_settings::get(cluster, SETTING);
-    if old.is_none() || current(data)?.as_deref() != old {
+    if old.is_none() || current(server)?.as_deref() != old {
         return Ok(());
     }
     topology_settings::replace(cluster, SETTING, setting, Some(new_id()?)).map_err(failed)

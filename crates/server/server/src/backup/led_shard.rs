@@ -39,7 +39,7 @@ impl<'s> LedShard<'s> {
         if server.loading.is_active() {
             return Vec::new();
         }
-        let history = history::current(&server.data).ok().flatten();
+        let history = history::current(server).ok().flatten();
         let at_shutdown = AtShutdown::Abort;
         let Some(cluster) = &server.cluster else {
             return vec![LedShard { server, id: ShardId(1), term: None, history, at_shutdown }];
@@ -60,7 +60,7 @@ impl<'s> LedShard<'s> {
 
     /// Fails if the leadership or the history has ended. A follower may lack changes.
     pub fn check(&self) -> Result<()> {
-        if history::current(&self.server.data)? != self.history {
+        if history::current(self.server)? != self.history {
             return Err(self.failed("a new history has begun"));
         }
         let lease =

@@ -95,7 +95,7 @@ impl Destination {
     /// The id of this store's history, and all histories in the storage. Blocks.
     pub fn histories(&self) -> Result<(Option<String>, Vec<History>)> {
         let server = self.server.get().and_then(Weak::upgrade);
-        let own = server.map(|server| history::current(&server.data)).transpose()?.flatten();
+        let own = server.map(|server| history::current(&server)).transpose()?.flatten();
         Ok((own, self.archive.histories()?))
     }
 }

@@ -97,7 +97,7 @@ fn take(
         return Err(io::Error::other("the writes have continued before DUMPDATA RELEASE"));
     }
     // Only a leader is sure to apply no entry while its queue is locked.
-    server.data.check_backups(shards).map_err(io::Error::other)?;
+    server.check_backups(shards).map_err(io::Error::other)?;
     // After a power failure, the backup must not have changes that the store has lost.
     server.data.sync().map_err(io::Error::other)?;
     match Mode::of_process() {

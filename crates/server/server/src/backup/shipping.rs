@@ -142,7 +142,7 @@ impl Shipping {
                 shipped => return shipped.map(Some),
             }
         }
-        history::replace(&shard.server.data, shard.history.as_deref()).map(|()| None)
+        history::replace(shard.server, shard.history.as_deref()).map(|()| None)
     }
 
     fn ship(&mut self, archive: &Archive, shard: &LedShard<'_>, id: &str) -> Result<Shipped> {

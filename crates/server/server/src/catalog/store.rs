@@ -40,6 +40,8 @@ const DECODED_ON_WORKER: usize = 512 << 10;
 
 #[derive(Default)]
 pub(crate) struct CatalogStore {
+    /// The cluster whose topology stores the catalog, or `None` on a standalone server.
+    cluster: Option<Arc<Clustered>>,
     known: RwLock<Option<Known>>,
     /// Held while libraries are loaded, so that only one thread does that. No worker takes it.
     loading: Mutex<()>,
@@ -97,6 +99,10 @@ impl Known {
 }
 
 impl CatalogStore {
+    pub(crate) fn new(cluster: Option<Arc<Clustered>>) -> CatalogStore {
+        CatalogStore { cluster, ..CatalogStore::default() }
+    }
+
     /// The current catalog. It may have to load libraries, so this is not for workers.
     ///
     /// # Errors
@@ -169,15 +175,15 @@ impl CatalogStore {
     }
 
     fn up_to_date(&self, data: &Data) -> Option<Arc<Catalog>> {
-        let epoch = data.cluster().map_or(0, epoch_of);
+        let epoch = self.cluster.as_deref().map_or(0, epoch_of);
         let known = self.known.read();
         known.as_ref().filter(|known| known.epoch == epoch).map(|it| Arc::clone(it.newest(data)))
     }
 
     /// Compares the stored catalog with the known one.
     fn look_up(&self, data: &Data) -> Result<Found, CommandError> {
-        let epoch = data.cluster().map_or(0, epoch_of);
-        let payload = match data.cluster() {
+        let epoch = self.cluster.as_deref().map_or(0, epoch_of);
+        let payload = match self.cluster.as_deref() {
             None => stored(data)?,
             Some(cluster) => setting(cluster).and_then(|text| BASE64.decode(text).ok()),
         };
@@ -219,7 +225,7 @@ impl CatalogStore {
         change: impl Fn(&mut Catalog) -> CommandResult,
     ) -> CommandResult {
         let _changing = self.changing.lock();
-        let Some(cluster) = data.cluster() else {
+        let Some(cluster) = self.cluster.as_deref() else {
             let catalog = self.changed(data, &change)?;
             let payload = catalog.to_stored()?;
             store_alone(data, &payload)?;
@@ -264,7 +270,7 @@ impl CatalogStore {
     /// Adds the catalog of a replicated server to its feed, if it has changed since the last call.
     /// It is in no batch, and this node may learn of a change late.
     pub(crate) fn describe(&self, data: &Data, primary: &Primary) {
-        let Some(cluster) = data.cluster().filter(|_| primary.feed.is_on()) else {
+        let Some(cluster) = self.cluster.as_deref().filter(|_| primary.feed.is_on()) else {
             return;
         };
         let mut described = self.described.lock();
@@ -289,7 +295,7 @@ impl CatalogStore {
         data: &Data,
         primary: &Primary,
     ) -> Result<Vec<Entry>, CommandError> {
-        let Some(cluster) = data.cluster() else { return entries_of(stored(data)?) };
+        let Some(cluster) = self.cluster.as_deref() else { return entries_of(stored(data)?) };
         if !primary.feed.is_on() {
             return entries_of_setting(setting(cluster).as_deref());
         }

@@ -13,6 +13,7 @@ use aryavarth_topology::reserved::SHARED_SETTING;
 use aryavarth_topology::shared::Shared;
 
 use super::revocation;
+use crate::cluster_adapters::command_error;
 use crate::proxy::replicated::Replicated;
 use crate::server::Server;
 use crate::topology_settings;
@@ -87,7 +88,7 @@ pub(super) fn update<T>(
     let mut attempt = 1;
     let outcome = loop {
         // An edit that changes nothing in an old topology would be lost.
-        let topology = node.newest_topology().map_err(CommandError::of_node)?;
+        let topology = node.newest_topology().map_err(command_error)?;
         author.check(&server.acl, server.replicated.as_ref())?;
         let old = topology.settings().get(SHARED_SETTING);
         let mut shared = super::stored(&topology).map_err(|_| UNREADABLE)?;
@@ -97,7 +98,7 @@ pub(super) fn update<T>(
         let store =
             || topology_settings::replace(cluster, SHARED_SETTING, old.cloned(), Some(new.clone()));
         let Err(error) = author.spared(&shared, store) else { break outcome };
-        let now = node.newest_topology().map_err(CommandError::of_node)?;
+        let now = node.newest_topology().map_err(command_error)?;
         match now.settings().get(SHARED_SETTING) {
             // The change was stored, and its answer was lost.
             Some(stored) if *stored == new => break outcome,

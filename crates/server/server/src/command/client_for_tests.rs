@@ -8,7 +8,6 @@ use aryavarth::disk::sim::SimDisk;
 use aryavarth_connections::clients::{IdChoice, Origin};
 use aryavarth_connections::net::ColdReads;
 use aryavarth_connections::session::Session;
-use aryavarth_connections::tls::{self, Tls};
 use aryavarth_keyspace::handles::context::{Mode, Visibility};
 use aryavarth_keyspace::testing::RefusingLog;
 use aryavarth_node::Start;
@@ -19,6 +18,7 @@ use aryavarth_write_path::{Log, QueueId, Routing, TouchedQueues, WriteQueues};
 use super::registry;
 use crate::run::{ServerContext, Turn};
 use crate::startup::assemble;
+use crate::tls::{self, Tls};
 
 pub struct Client<'s> {
     turn: Turn<'s>,

@@ -5,7 +5,6 @@ use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_connections::session::Session;
 use aryavarth_connections::session::waiting::{Leading, NeededLeadership};
-use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::LOST;
 use aryavarth_keyspace::handles::context::Deferred;
 use aryavarth_node::Clustered;
@@ -16,6 +15,7 @@ use super::lock::Place;
 use super::route::{Route, RoutedRequest, retry_soon};
 use super::wait::Wait;
 use crate::jobs::Job;
+use crate::server::Server;
 
 /// Whether the reply of a command may be sent.
 pub(crate) enum Confirmed {
@@ -54,7 +54,7 @@ impl RoutedRequest<'_, '_> {
         // A change of the session cannot be repeated.
         let once = matches!(self.spec.special, Special::Exec | Special::Watch);
         if !leads(self.server.cluster.as_deref(), leading) {
-            return if once { Confirmed::No } else { again(&self.server.data, self.session) };
+            return if once { Confirmed::No } else { again(self.server, self.session) };
         }
         // A command that only reads has asked before.
         let asks = self.spec.needs_lock()
@@ -79,7 +79,7 @@ impl RoutedRequest<'_, '_> {
                         || !leads(self.server.cluster.as_deref(), leading)) =>
             {
                 self.turn.access.release_queue();
-                again(&self.server.data, self.session)
+                again(self.server, self.session)
             }
             _ => Confirmed::Yes,
         }
@@ -117,8 +117,8 @@ pub(crate) fn has_lost_keys(cluster: Option<&Clustered>, needed: NeededLeadershi
 }
 
 /// As `retry_soon`, for a command that was evaluated and has changed nothing.
-fn again(data: &Data, session: &mut Session) -> Confirmed {
-    match retry_soon(data, session) {
+fn again(server: &Server, session: &mut Session) -> Confirmed {
+    match retry_soon(server, session) {
         Route::Later(wait) => Confirmed::Later(wait),
         _ => Confirmed::No,
     }

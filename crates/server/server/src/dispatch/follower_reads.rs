@@ -45,7 +45,7 @@ impl RoutedRequest<'_, '_> {
         {
             return Route::Here(NeededLeadership::None);
         }
-        let waited = retry_soon(&self.server.data, self.session);
+        let waited = retry_soon(self.server, self.session);
         let is_hopeless = local.is_receiving() || matches!(waited, Route::Refused(_));
         if let (true, Authority::Elsewhere(node)) = (is_hopeless, local.authority()) {
             return self.moved((shard, slot), node);
@@ -78,7 +78,7 @@ impl RoutedRequest<'_, '_> {
         if self.turn.access.holds_records_lock() {
             return Route::Here(NeededLeadership::None);
         }
-        match (retry_soon(&self.server.data, self.session), local.authority()) {
+        match (retry_soon(self.server, self.session), local.authority()) {
             (Route::Refused(_), Authority::Elsewhere(node)) => self.moved((shard, slot), node),
             (route, _) => route,
         }

@@ -14,9 +14,8 @@ use std::sync::Arc;
 use aryavarth_acl::spec::Special;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_connections::stats::Kind;
-use aryavarth_node::Slots;
 use aryavarth_resp::{Args, Command as Words, OwnedRequest};
-use aryavarth_topology::{ShardId, Slot};
+use aryavarth_topology::{ShardId, Slot, Slots};
 use aryavarth_write_path::QueueId;
 
 use super::evaluate::Flow;

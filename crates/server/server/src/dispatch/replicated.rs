@@ -17,8 +17,8 @@ use aryavarth_base::clock;
 use aryavarth_connections::net::tunnel::Owner;
 use aryavarth_connections::session::Session;
 use aryavarth_connections::session::handover::Handover;
+use aryavarth_keyspace::ReadFrom;
 use aryavarth_keyspace::error::CommandError;
-use aryavarth_keyspace::{Data, ReadFrom};
 use aryavarth_node::Clustered;
 use aryavarth_replication::Timeout;
 use aryavarth_resp::Args;
@@ -118,7 +118,7 @@ impl<'s> Router<'s> {
             _ if session.has_used_leader() => KeyLocation::Nowhere,
             _ => KeyLocation::Decided(match leadership.other_leader() {
                 Some(leader) => self.pass_on(session, leader),
-                None => wait(&self.server.data, session),
+                None => wait(self.server, session),
             }),
         }
     }
@@ -172,19 +172,19 @@ impl<'s> Router<'s> {
             session.enter_tunnel(tunnel);
             Route::Later(Wait::Tunnel)
         } else {
-            wait(&self.server.data, session)
+            wait(self.server, session)
         }
     }
 }
 
 /// The route of a command that has found no leader so far. In the end, its connection is closed, so
 /// that the client looks for another node.
-pub(super) fn without_leader(data: &Data, session: &mut Session) -> Route {
+pub(super) fn without_leader(server: &Server, session: &mut Session) -> Route {
     let now = clock::monotonic();
     let waited = session.waiting().time_without_leader(now);
-    let timeout = data.timing().of(LEADER_TIMEOUT);
+    let timeout = server.timing().of(LEADER_TIMEOUT);
     if let Some(waited) = waited.filter(|waited| *waited < timeout) {
-        return await_change(data, session, timeout - waited);
+        return await_change(server, session, timeout - waited);
     }
     session.close();
     Route::Refused(NO_LEADER)

@@ -21,7 +21,7 @@ use aryavarth_connections::session::waiting::{Leading, NeededLeadership};
 use aryavarth_keyspace::error::{CommandError, LOADING, RESERVED};
 use aryavarth_keyspace::handles::access::Source;
 use aryavarth_keyspace::scope::Scope;
-use aryavarth_keyspace::{Data, ReadFrom, Sender};
+use aryavarth_keyspace::{ReadFrom, Sender};
 use aryavarth_node::{Authority, reserved};
 use aryavarth_replication::{ReadPolicy, Timeout};
 use aryavarth_resp::Args;
@@ -141,7 +141,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         let route = match self.slot_of() {
             Err(error) => Route::Refused(error),
             Ok(KeyLocation::Decided(route)) => route,
-            Ok(KeyLocation::Nowhere) if self.misses_keys() => wait(&self.server.data, self.session),
+            Ok(KeyLocation::Nowhere) if self.misses_keys() => wait(self.server, self.session),
             Ok(KeyLocation::Nowhere) => Route::Here(NeededLeadership::None),
             Ok(KeyLocation::Shards(parts)) => Route::Scatter(Fanout::Keys(parts)),
             Ok(KeyLocation::Slot(..)) if self.is_for_later() => Route::Here(NeededLeadership::None),
@@ -161,7 +161,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         };
         let route = match route {
             Route::Refused(CommandError::NoLeader) if self.router().is_some() => {
-                replicated::without_leader(&self.server.data, self.session)
+                replicated::without_leader(self.server, self.session)
             }
             route => route,
         };
@@ -266,7 +266,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             && self.session.client().flags().part().is_none()
             && is_of_leaders
             && (Scope::is_hindered(&self.server.data)
-                || Scope::is_advertised_wrongly(&self.server.data))
+                || self.server.sharded_cluster().is_some_and(|it| it.is_advertised_wrongly()))
     }
 
     /// Whether commands of this session are forwarded.
@@ -291,11 +291,11 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             return Route::Here(NeededLeadership::None);
         };
         if cluster.shards.slots().owner_of(slot) != shard {
-            return retry_soon(&self.server.data, self.session);
+            return retry_soon(self.server, self.session);
         }
         let local = cluster.shards.of(shard);
         match local.authority() {
-            Authority::Leads(_) if self.misses_keys() => wait(&self.server.data, self.session),
+            Authority::Leads(_) if self.misses_keys() => wait(self.server, self.session),
             Authority::Leads(lease) => {
                 let needed = NeededLeadership::Of(Leading { shard, term: lease.term, splits });
                 // `EXEC` reads only once, so a majority is asked first.
@@ -313,11 +313,11 @@ impl<'r, 's> RoutedRequest<'r, 's> {
                     let state = self.turn.access.queue(queue_id);
                     if local.is_closed() {
                         self.turn.access.release_queue();
-                        return wait(&self.server.data, self.session);
+                        return wait(self.server, self.session);
                     }
                     if state.lead(lease.term) == Readiness::Pending {
                         self.turn.access.release_queue();
-                        return retry_soon(&self.server.data, self.session);
+                        return retry_soon(self.server, self.session);
                     }
                 }
                 if self.server.replicated.is_none() {
@@ -334,15 +334,15 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             Authority::Elsewhere(_) | Authority::Absent
                 if !cluster.views.newest().may_be_led(shard) =>
             {
-                wait(&self.server.data, self.session)
+                wait(self.server, self.session)
             }
             Authority::Elsewhere(node) => self.moved((shard, slot), node),
-            Authority::Unsure => wait(&self.server.data, self.session),
+            Authority::Unsure => wait(self.server, self.session),
             Authority::Absent => {
                 let view = cluster.views.newest();
                 match view.leaders.get(&shard) {
                     Some(node) if view.myself != Some(*node) => self.moved((shard, slot), *node),
-                    _ => wait(&self.server.data, self.session),
+                    _ => wait(self.server, self.session),
                 }
             }
         }
@@ -362,11 +362,11 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             return router.pass_on(self.session, node);
         }
         let Some(cluster) = &self.server.cluster else {
-            return wait(&self.server.data, self.session);
+            return wait(self.server, self.session);
         };
         let view = cluster.views.newest();
         let Some(address) = view.client_address(node) else {
-            return wait(&self.server.data, self.session);
+            return wait(self.server, self.session);
         };
         let host = address.host();
         let port = address.port();
@@ -389,10 +389,10 @@ impl<'r, 's> RoutedRequest<'r, 's> {
     /// Asks a majority whether this node leads. The command is retried afterwards.
     pub(super) fn ask_majority(&mut self, shard: ShardId) -> Route {
         let Some(cluster) = &self.server.cluster else {
-            return wait(&self.server.data, self.session);
+            return wait(self.server, self.session);
         };
         let Some(group) = cluster.shards.of(shard).group() else {
-            return wait(&self.server.data, self.session);
+            return wait(self.server, self.session);
         };
         let confirmation = self.session.waiting_mut().request_confirmation(shard);
         let work = async move {
@@ -412,16 +412,16 @@ fn reads_often(spec: &Registered) -> bool {
 
 /// Retries the command when a route changes, or refuses it if it has no [time left](time_left).
 #[cold]
-pub(super) fn wait(data: &Data, session: &mut Session) -> Route {
-    match time_left(data, session) {
-        Some(left) => await_change(data, session, left),
+pub(super) fn wait(server: &Server, session: &mut Session) -> Route {
+    match time_left(server, session) {
+        Some(left) => await_change(server, session, left),
         None => Route::Refused(CommandError::NoLeader),
     }
 }
 
 /// As [`wait`], but retries after [`RETRY_DELAY`].
-pub(super) fn retry_soon(data: &Data, session: &mut Session) -> Route {
-    match time_left(data, session) {
+pub(super) fn retry_soon(server: &Server, session: &mut Session) -> Route {
+    match time_left(server, session) {
         Some(_) => Route::Later(Wait::Until(clock::monotonic() + RETRY_DELAY)),
         None => Route::Refused(CommandError::NoLeader),
     }
@@ -429,18 +429,18 @@ pub(super) fn retry_soon(data: &Data, session: &mut Session) -> Route {
 
 /// The rest of [`LEADER_TIMEOUT`]. A command has none if its transaction has failed already: otherwise
 /// each command of a pipeline would wait that long.
-fn time_left(data: &Data, session: &mut Session) -> Option<Duration> {
+fn time_left(server: &Server, session: &mut Session) -> Option<Duration> {
     if session.transaction().is_some_and(|transaction| transaction.has_errors()) {
         return None;
     }
     let waited = session.waiting_mut().wait_for_leader(clock::monotonic());
-    data.timing().of(LEADER_TIMEOUT).checked_sub(waited).filter(|left| !left.is_zero())
+    server.timing().of(LEADER_TIMEOUT).checked_sub(waited).filter(|left| !left.is_zero())
 }
 
 /// Waits for a change since the previous wait of the session, which was before this routing. That may
 /// cost one more attempt, but requests that never wait need not read the count.
-pub(super) fn await_change(data: &Data, session: &mut Session, left: Duration) -> Route {
-    let count = data.cluster().map_or(0, |cluster| cluster.shards.route_changes().count());
+pub(super) fn await_change(server: &Server, session: &mut Session, left: Duration) -> Route {
+    let count = server.cluster.as_ref().map_or(0, |cluster| cluster.shards.route_changes().count());
     let changes = session.waiting_mut().replace_route_changes(count);
     let until = clock::monotonic() + left.min(LONGEST_SLEEP);
     Route::Later(Wait::NoRoute { changes, until })

@@ -59,7 +59,7 @@ impl Wait {
     #[cold]
     pub(super) fn full_queue(data: &Data, queue_id: QueueId) -> Wait {
         let completed = data.outcomes(queue_id).completed();
-        let lease = data.cluster().and_then(|it| it.shards.of(queue_id.shard()).lease());
+        let lease = data.cluster().and_then(|it| it.leased_term(queue_id.shard()));
         Wait::FullQueue { queue_id, completed, has_lease: lease.is_some() }
     }
 
@@ -98,8 +98,9 @@ impl Wait {
             Wait::Catalog => !server.catalog.is_loading(),
             Wait::NoRoute { changes, until } => {
                 until <= clock::monotonic()
-                    || data
-                        .cluster()
+                    || server
+                        .cluster
+                        .as_ref()
                         .is_none_or(|it| it.shards.route_changes().has_changed(changes))
             }
         }

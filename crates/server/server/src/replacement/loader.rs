@@ -43,7 +43,7 @@ impl<'s> Loader<'s> {
             return Err(super::ENDED);
         }
         let mark = Mark::own(server.cluster.as_deref(), staging, Phase::Staging);
-        let duty = InPhase { data: &server.data, loading: &server.loading, mark: mark.clone() };
+        let duty = InPhase { server, mark: mark.clone() };
         let applier = replay::applier(server, database.staged(), duty);
         Ok(Loader {
             server,

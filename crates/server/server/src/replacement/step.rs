@@ -13,7 +13,6 @@ use aryavarth_topology::Database;
 
 use super::TICK;
 use super::mark::{self, Mark, Phase};
-use crate::loading::Loading;
 use crate::proxy::replay::{Duty, Leaders};
 use crate::server::Server;
 
@@ -27,26 +26,26 @@ const STOPS: CommandError = CommandError::text("TRYAGAIN The server stops");
 
 /// Stops the requests to other leaders when the mark leaves this phase.
 pub(super) struct InPhase<'s> {
-    pub data: &'s Data,
-    pub loading: &'s Loading,
+    pub server: &'s Server,
     pub mark: Mark,
 }
 
 impl Duty for InPhase<'_> {
     fn check(&self) -> Result<(), String> {
-        mark::confirm(self.data.cluster(), self.loading, &self.mark)
+        mark::confirm(self.server.cluster.as_deref(), &self.server.loading, &self.mark)
             .map_err(|error| error.to_string())
     }
 
     fn has_ended(&self) -> bool {
-        self.data.shutdown().is_requested()
-            || Mark::current(self.data.cluster(), self.loading).as_ref() != Some(&self.mark)
+        self.server.data.shutdown().is_requested()
+            || Mark::current(self.server.cluster.as_deref(), &self.server.loading).as_ref()
+                != Some(&self.mark)
     }
 }
 
 /// Runs the step of a phase in all shards.
 pub(super) fn run_everywhere(server: &Arc<Server>, mark: &Mark) -> CommandResult {
-    let duty = InPhase { data: &server.data, loading: &server.loading, mark: mark.clone() };
+    let duty = InPhase { server, mark: mark.clone() };
     let Some(leaders) = Leaders::of(server, duty) else {
         return run(server, mark, &all_keys::all_shards(&server.data));
     };

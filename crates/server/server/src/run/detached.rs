@@ -237,11 +237,11 @@ impl Detached {
         if data.has_several_queues() && !keys.iter().all(|key| is_here(key)) {
             return Err(LOST);
         }
-        self.confirm(data.cluster())?;
+        self.confirm(server.cluster.as_deref())?;
         if batch.is_empty() {
             return Ok(None);
         }
-        if let Some(cluster) = data.cluster() {
+        if let Some(cluster) = &server.cluster {
             let local = cluster.shards.of(self.queue_id.shard());
             let leads = local.lease().is_some_and(|lease| lease.term == self.term);
             if !leads

@@ -31,6 +31,7 @@ pub(crate) enum Copies {
 /// The writes before a command, and how long it waits for how many copies of them.
 pub(crate) struct EarlierWrites {
     data: Arc<Data>,
+    cluster: Option<Arc<Clustered>>,
     sync_queue: Arc<SyncQueue>,
     feed: Arc<Feed>,
     /// The client may leave meanwhile.
@@ -50,6 +51,7 @@ impl EarlierWrites {
         EarlierWrites {
             written: cx.data().propose_gathered(),
             data: Arc::clone(&cx.server().data),
+            cluster: cx.server().cluster.clone(),
             sync_queue: Arc::clone(&cx.server().log.sync_queue),
             feed: Arc::clone(&cx.server().primary.feed),
             client: Arc::downgrade(cx.session.client()),
@@ -61,7 +63,7 @@ impl EarlierWrites {
     /// Whether it is pointless to wait longer.
     fn is_over(&self) -> bool {
         self.client.strong_count() == 0
-            || self.data.cluster().is_some() && self.data.shutdown().is_requested()
+            || self.cluster.is_some() && self.data.shutdown().is_requested()
             || self.until.is_some_and(|until| clock::monotonic() >= until)
     }
 
@@ -114,7 +116,7 @@ impl EarlierWrites {
             // Unknown before the writes have completed.
             return 0;
         }
-        let Some(cluster) = self.data.cluster() else { return 0 };
+        let Some(cluster) = &self.cluster else { return 0 };
         let mark = Mark::now(cluster);
         let begun = clock::monotonic();
         let feed = &self.feed;

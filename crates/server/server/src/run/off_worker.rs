@@ -299,7 +299,7 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
         let server = self.server;
         let stored = edited.to_stored().map_err(|error| aborted(&error.to_string()))?;
         let commit = |finished| self.detached.commit(server, lock, &self.unit.keys(), finished);
-        let Some(cluster) = server.data.cluster() else {
+        let Some(cluster) = server.cluster.as_deref() else {
             finished.add_catalog(&stored);
             return catalog.commit_in_batch(edited, stored, || commit(finished));
         };

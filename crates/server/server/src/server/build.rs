@@ -9,12 +9,11 @@ use aryavarth_connections::clients::Clients;
 use aryavarth_connections::notify::Notifier;
 use aryavarth_connections::stats::Stats;
 use aryavarth_connections::stats::diagnostics::Diagnostics;
-use aryavarth_connections::tls::Tls;
 use aryavarth_indexer::Indexer;
-use aryavarth_keyspace::Data;
 use aryavarth_keyspace::changes::ChangeStream;
 use aryavarth_keyspace::databases::Databases;
 use aryavarth_keyspace::memory::ClientMemory;
+use aryavarth_keyspace::{Cluster, Data};
 use aryavarth_node::Clustered;
 use aryavarth_os::process;
 use aryavarth_replication::Watchdog;
@@ -28,6 +27,7 @@ use super::instance::Instance;
 use super::{LogState, Server, users};
 use crate::backup::state::BackupProgress;
 use crate::catalog::CatalogStore;
+use crate::cluster_adapters::keyspace::NodeAdapter;
 use crate::cluster_wide::SharedState;
 use crate::consumers::Consumers;
 use crate::error::{Error, Result};
@@ -39,6 +39,7 @@ use crate::psync::primary::state::Primary;
 use crate::psync::replica::state::Replica;
 use crate::rdb_files::state::Checkpoints;
 use crate::scripting::Scripting;
+use crate::tls::Tls;
 
 /// Most workers when their number is left to the server.
 const MAX_WORKERS: usize = 8;
@@ -92,7 +93,7 @@ pub(crate) fn build(
         store,
         databases,
         write_queues,
-        cluster: cluster.clone(),
+        cluster: cluster.clone().map(|node| Box::new(NodeAdapter(node)) as Box<dyn Cluster>),
         memory: Arc::new(ClientMemory::new(process::usable_memory())),
         changes,
     };
@@ -112,6 +113,7 @@ pub(crate) fn build(
         Some(cluster) => Watchdog::for_node(cluster.timing),
         None => Watchdog::for_standalone_server(),
     };
+    let catalog = CatalogStore::new(cluster.clone());
     let server = Arc::new(Server {
         data: Arc::new(Data::new(data, host)),
         log: LogState { durability, sync_queue, committer: OnceLock::new(), metrics: log_metrics },
@@ -131,7 +133,7 @@ pub(crate) fn build(
         parked_watches: Default::default(),
         jobs: Jobs::default(),
         scripting: Scripting::default(),
-        catalog: CatalogStore::default(),
+        catalog,
         search,
         tls,
         logging: OnceLock::new(),

@@ -6,13 +6,13 @@
 
 use std::sync::Arc;
 
-use aryavarth_connections::tls::{self, TlsProblem};
 use aryavarth_os::process;
 use aryavarth_settings::{Changes, Config, Declined};
 use rustls::ServerConfig;
 
 use crate::cluster_wide::peer_port;
 use crate::server::Server;
+use crate::tls::{self, TlsProblem};
 
 /// The settings of TLS for clients.
 const TLS: [&str; 5] =

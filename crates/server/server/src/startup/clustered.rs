@@ -5,16 +5,16 @@ use std::sync::{Arc, OnceLock};
 
 use aryavarth::KvStore;
 use aryavarth_connections::net::{Message, Workers};
-use aryavarth_keyspace::Data;
 use aryavarth_node::{
     ClusterNode, ClusterOptions, Clustered, LocalShards, NodeError, Start, Views,
 };
 use aryavarth_settings::Config;
 use aryavarth_topology::{Mode, ShardCount, ShardId};
 use aryavarth_write_path::metrics::LogMetrics;
-use aryavarth_write_path::{CompletionTask, Log, QueueId, RaftLog, Routing, WriteQueues};
+use aryavarth_write_path::{Log, QueueId, Routing, WriteQueues};
 use tokio::runtime::Runtime;
 
+use crate::cluster_adapters::raft_log::{CompletionTask, RaftLog};
 use crate::dispatch::node_host::ServerHost;
 use crate::server::Server;
 
@@ -22,8 +22,8 @@ use crate::server::Server;
 pub(crate) struct NodeBuilder {
     runtime: Runtime,
     options: ClusterOptions,
-    store: KvStore,
     completion_task: CompletionTask,
+    write_queues: WriteQueues,
 }
 
 impl NodeBuilder {
@@ -41,17 +41,25 @@ impl NodeBuilder {
             node: OnceLock::new(),
             views: Arc::new(Views::new(shards.route_changes())),
             shards,
+            store,
             runtime: runtime.handle().clone(),
         };
-        (NodeBuilder { runtime, options, store, completion_task }, write_queues, clustered)
+        let builder =
+            NodeBuilder { runtime, options, completion_task, write_queues: write_queues.clone() };
+        (builder, write_queues, clustered)
     }
 
     /// Starts the node.
     pub fn start(self, server: &Arc<Server>, start: Start) -> Result<(), NodeError> {
         let Some(cluster) = &server.cluster else { return Ok(()) };
-        self.runtime.spawn(complete_batches(self.completion_task, &server.data, &server.workers));
+        self.runtime.spawn(complete_batches(
+            self.completion_task,
+            self.write_queues,
+            &server.workers,
+        ));
         wake_on_route_changes(&cluster.shards, &server.workers);
-        let parts = (self.store, Arc::clone(&cluster.shards), Arc::clone(&cluster.views));
+        let parts =
+            (cluster.store.clone(), Arc::clone(&cluster.shards), Arc::clone(&cluster.views));
         let host = Arc::new(ServerHost(Arc::downgrade(server)));
         let node = ClusterNode::start(self.runtime, self.options, parts, host, start)?;
         // Set once.
@@ -89,12 +97,12 @@ pub(crate) fn wake_on_route_changes(shards: &LocalShards, workers: &Workers) {
 /// Completes batches once they are committed, and wakes the workers.
 pub(crate) fn complete_batches(
     completion_task: CompletionTask,
-    data: &Data,
+    write_queues: WriteQueues,
     workers: &Workers,
 ) -> impl Future<Output = ()> + Send + 'static {
     let workers = workers.all().to_vec();
     let wake = move || workers.iter().for_each(|worker| worker.completed());
-    data.complete_batches(completion_task, wake)
+    completion_task.run(write_queues, wake)
 }
 
 /// A write queue for each possible shard, and the task that completes their batches.
@@ -112,7 +120,7 @@ pub(crate) fn create_write_queues(
     };
     let logs = ShardCount::MAX.shards().map(log);
     let routing = match mode {
-        Mode::Sharded => Routing::Slots(Arc::clone(shards)),
+        Mode::Sharded => Routing::Slots(Arc::clone(shards.slots())),
         Mode::Replicated => Routing::FirstShard,
     };
     (WriteQueues::new(routing, logs), completion_task)

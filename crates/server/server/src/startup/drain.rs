@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use aryavarth_base::clock;
 use aryavarth_connections::stats::Stats;
-use aryavarth_keyspace::Data;
 use aryavarth_node::{Clustered, tasks};
 
 use crate::proxy::recall_waiting;
 use crate::proxy::replicated::Replicated;
+use crate::server::Server;
 
 /// Time without a request after which all clients have moved, and the maximum time to wait for
 /// that.
@@ -41,8 +41,8 @@ pub(crate) fn await_client_migration(cluster: Option<&Clustered>, stats: &Stats)
 
 /// Ends the forwarded commands that wait for keys on other nodes. Repeats that until this node has
 /// stopped, as a command may still be on its way.
-pub(crate) fn recall_forwarded(data: &Data) {
-    let Some(cluster) = data.cluster().filter(|_| data.is_sharded()) else {
+pub(crate) fn recall_forwarded(server: &Server) {
+    let Some(cluster) = server.sharded_cluster() else {
         return;
     };
     let Some(member) = cluster.member() else { return };

@@ -11,7 +11,6 @@ use std::time::Duration;
 use aryavarth::KvStore;
 use aryavarth::disk::sim::SimDisk;
 use aryavarth_connections::stats::Kind;
-use aryavarth_connections::tls::{self, Tls};
 use aryavarth_keyspace::write_lock::WriteLock;
 use aryavarth_node::Start;
 use aryavarth_settings::{Config, Sources};
@@ -23,6 +22,7 @@ use aryavarth_write_path::{
 
 use crate::server::Server;
 use crate::startup::assemble;
+use crate::tls::{self, Tls};
 use crate::worker::{IdleState, ManualWorker};
 
 /// How long a batch stays in flight.

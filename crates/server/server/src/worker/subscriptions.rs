@@ -7,7 +7,6 @@ use aryavarth_acl::AclStore;
 use aryavarth_base::clock;
 use aryavarth_connections::clients::{Kind, Subscription};
 use aryavarth_connections::notify::Notifier;
-use aryavarth_keyspace::Data;
 use aryavarth_node::Authority;
 use aryavarth_resp::Reply;
 use aryavarth_topology::Slot;
@@ -16,6 +15,7 @@ use super::STEP;
 use super::connection::Connection;
 use super::connections::Connections;
 use crate::command::pubsub::confirm;
+use crate::server::Server;
 
 /// Maximum number of subscriptions that are checked between two looks at the clock.
 const AT_ONCE: usize = 64;
@@ -89,7 +89,7 @@ impl SubscriptionCheck {
             return None;
         }
         for (kind, name) in &next {
-            if *kind == Kind::Shard && is_led_elsewhere(&connections.server.data, name) {
+            if *kind == Kind::Shard && is_led_elsewhere(&connections.server, name) {
                 connections
                     .append(token, |server, it| end_moved_subscription(&server.notifier, it, name));
             }
@@ -120,8 +120,8 @@ fn may_receive(
     user.is_unrestricted() || subscriptions.iter().all(is_allowed)
 }
 
-fn is_led_elsewhere(data: &Data, channel: &[u8]) -> bool {
-    let Some(cluster) = data.cluster().filter(|_| data.is_sharded()) else {
+fn is_led_elsewhere(server: &Server, channel: &[u8]) -> bool {
+    let Some(cluster) = server.sharded_cluster() else {
         return false;
     };
     let Some(shard) = cluster.shards.slots().shard_of(Slot::of(channel)) else { return false };

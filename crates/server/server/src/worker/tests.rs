@@ -10,13 +10,13 @@ use aryavarth_connections::clients::Origin;
 use aryavarth_connections::net::Message;
 use aryavarth_connections::net::listener::Encryption;
 use aryavarth_connections::net::socket::Socket;
-use aryavarth_connections::tls::{self, Tls};
 use aryavarth_node::Start;
 use aryavarth_settings::{Config, Sources};
 
 use super::connection::SENT_EARLY;
 use super::*;
 use crate::startup::assemble;
+use crate::tls::{self, Tls};
 
 pub(super) fn server() -> Arc<Server> {
     let mut config = Config::default();

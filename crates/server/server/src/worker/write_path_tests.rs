@@ -12,10 +12,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, Term, WriteBatch};
-use aryavarth_connections::tls::{self, Tls};
 use aryavarth_node::Start;
-use aryavarth_replication::Chain;
 use aryavarth_settings::{Config, Sources};
+use aryavarth_topology::Chain;
 use aryavarth_write_path::{
     Accepted, BatchError, BatchNumber, Log, Order, Proposed, QueueId, Readiness, Routing,
     WriteQueues,
@@ -25,6 +24,7 @@ use proptest::sample::select;
 
 use crate::server::Server;
 use crate::startup::assemble;
+use crate::tls::{self, Tls};
 use crate::worker::ManualWorker;
 
 /// `K` stands for a key and `V` for a value.

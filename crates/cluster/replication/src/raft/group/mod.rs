@@ -20,6 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{Claim, Fullness, WriteBatch};
+use aryavarth_base::blocking::in_place;
+use aryavarth_topology::Backpressure;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
@@ -28,7 +30,6 @@ use crate::error::Result;
 use crate::raft::admission::{SpaceReservation, stored_size};
 use crate::raft::applier;
 use crate::raft::apply_gate::RecordsLock;
-use crate::raft::backpressure::Backpressure;
 use crate::raft::disk_space::DiskReport;
 use crate::raft::replica::{NodeContext, Replica};
 use crate::raft::status::{self, GroupStatus, Leadership};
@@ -38,7 +39,7 @@ use crate::runtime::{self, Moment};
 use crate::security::identity::NodeId;
 use crate::snapshot::throttle::Urgency;
 
-pub use self::proposals::{Basis, Chain};
+pub use self::proposals::Basis;
 pub use self::reads::ReadPolicy;
 
 /// How long a purge may wait for the disk.
@@ -157,7 +158,7 @@ impl Group {
             return None;
         }
         let fits = needed <= store.room().now(own_claim)
-            || crate::runtime::in_place(|| store.await_room(own_claim, needed));
+            || in_place(|| store.await_room(own_claim, needed));
         fits.then_some(reservation)
     }
 

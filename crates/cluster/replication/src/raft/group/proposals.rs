@@ -9,6 +9,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use aryavarth::WriteBatch;
+use aryavarth_topology::Chain;
 use tokio::sync::oneshot;
 
 use super::Group;
@@ -25,15 +26,6 @@ pub enum Basis {
     Term(Term),
     /// Earlier proposals of the same chain, applied or not.
     Chain(Chain),
-}
-
-/// Proposals that were computed from each other. If one is refused, so are all later ones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Chain {
-    /// The term in which this node leads.
-    pub term: Term,
-    /// Distinguishes the chains of a term.
-    pub number: u64,
 }
 
 impl Basis {

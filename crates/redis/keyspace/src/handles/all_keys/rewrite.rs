@@ -40,7 +40,7 @@ pub fn all_shards(data: &Data) -> Vec<Vec<u8>> {
 }
 
 fn shard_slots(data: &Data) -> impl Iterator<Item = ShardSlots> + use<> {
-    let map = data.cluster.as_ref().and_then(|cluster| cluster.shards.slots().map());
+    let map = data.cluster.as_ref().and_then(|cluster| cluster.shard_map());
     map.into_iter().flat_map(ShardSlots::all)
 }
 
@@ -49,9 +49,7 @@ impl Led {
     /// If this node may not write one of its shards now.
     pub fn now(data: &Data) -> Result<Led, CommandError> {
         let scope = Scope::led(data);
-        let term = |it: ShardSlots| {
-            Some((it.shard, data.cluster.as_ref()?.shards.of(it.shard).lease()?.term))
-        };
+        let term = |it: ShardSlots| Some((it.shard, data.cluster.as_ref()?.leased_term(it.shard)?));
         let terms = shard_slots(data).filter_map(term).collect();
         match Scope::is_hindered(data) || Scope::led(data) != scope {
             true => Err(LOST),

@@ -29,7 +29,7 @@ impl CatalogStore {
     /// If the stored catalog cannot be read.
     pub(crate) fn lock(&self, data: &Data) -> Result<CatalogLock<'_>, CommandError> {
         let changing = self.changing.lock();
-        let setting = data.cluster().and_then(setting);
+        let setting = self.cluster.as_deref().and_then(setting);
         Ok(CatalogLock { store: self, catalog: self.current(data)?, setting, _changing: changing })
     }
 }

@@ -15,6 +15,7 @@ use aryavarth_topology::{
 use aryavarth_types::integer;
 
 use super::{cluster, running_node, without_cluster};
+use crate::cluster_adapters::command_error;
 use crate::run::ServerContext;
 
 /// Maximum length of the code that confirms a recovery.
@@ -27,7 +28,7 @@ fn have_done(
     work: impl FnOnce(&Arc<ClusterNode>) -> Result<(), NodeError> + Send + 'static,
 ) -> CommandResult {
     cx.offload_ok(reply, move |server| {
-        work(running_node(server.cluster.as_deref())?).map_err(CommandError::of_node)
+        work(running_node(server.cluster.as_deref())?).map_err(command_error)
     })
 }
 
@@ -131,7 +132,7 @@ pub(in crate::command) fn recover(
     cx.offload(reply, move |server, reply| {
         let node = running_node(server.cluster.as_deref())?;
         let recovery = node.handle().block_on(aryavarth_node::recover(node, code.as_deref()));
-        let recovery = recovery.map_err(CommandError::of_node)?;
+        let recovery = recovery.map_err(command_error)?;
         reply.array(recovery.lines.len() + 1);
         recovery.lines.iter().for_each(|line| reply.bulk(line.as_bytes()));
         let last = match code {
@@ -236,7 +237,7 @@ pub(in crate::command) fn init(
         reply.count(
             running_node(server.cluster.as_deref())?
                 .init(shards, replicas)
-                .map_err(CommandError::of_node)?,
+                .map_err(command_error)?,
         );
         Ok(())
     })

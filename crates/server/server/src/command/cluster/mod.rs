@@ -31,6 +31,7 @@ use aryavarth_topology::{NodeId, NodeName, RedisView, Slot};
 pub(crate) use refused::refusal;
 use slots::{count_keys_in_slot, get_keys_in_slot};
 
+use crate::cluster_adapters::command_error;
 use crate::cluster_wide::compare;
 use crate::command::Command;
 use crate::command::server::followers::Following;
@@ -539,7 +540,7 @@ fn status(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
     };
     cx.offload(reply, move |server, reply| {
         let node = running_node(server.cluster.as_deref())?;
-        let mut status = node.status().map_err(CommandError::of_node)?;
+        let mut status = node.status().map_err(command_error)?;
         status.configuration =
             Some(compare::status(server.cluster.as_deref(), &node.profiles(&status)));
         let json = if lists_groups {

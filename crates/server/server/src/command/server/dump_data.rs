@@ -95,7 +95,7 @@ fn begin(
     let written = cx.data().propose_gathered();
     cx.offload(reply, move |server, reply| {
         server.data.await_all(&written)?;
-        let shards = server.data.begin_backups(slot).map_err(|why| match (why, slot) {
+        let shards = server.begin_backups(slot).map_err(|why| match (why, slot) {
             (NoBackup::Elsewhere(address), Some(slot)) => {
                 CommandError::new(format!("MOVED {slot} {}:{}", address.host(), address.port()))
             }

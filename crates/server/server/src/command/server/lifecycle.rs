@@ -168,7 +168,7 @@ fn back_up(
         server.data.await_all(&written)?;
         let last_load = server.loading.ended.load(Ordering::Relaxed);
         let report =
-            server.data.copy_all_data(&directory).map_err(|why| not_whole(why, &directory))??;
+            server.copy_all_data(&directory).map_err(|why| not_whole(why, &directory))??;
         if server.loading.is_active() || server.loading.ended.load(Ordering::Relaxed) != last_load {
             let path = directory.display();
             let text = format!("TRYAGAIN the data was replaced meanwhile; {path} is no backup");

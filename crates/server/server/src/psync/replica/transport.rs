@@ -5,10 +5,10 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use aryavarth_client::{ConnectError, Stream, Tls, connect_tcp};
-use aryavarth_connections::tls;
 use aryavarth_settings::Config;
 
 use super::Source;
+use crate::tls;
 
 /// Maximum time for one attempt to connect. An end of the thread waits for it.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

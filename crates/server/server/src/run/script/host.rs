@@ -311,10 +311,9 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         let cx = &mut *self.cx;
         let is_on_own_thread = !cx.turn.unit.is_on_worker();
         if is_on_own_thread && cx.turn.access.source() == Source::Follower {
-            cx.turn.access.hold_records_lock(Some(lock_records(
-                cx.turn.server.cluster.as_deref(),
-                queue_id,
-            )?));
+            cx.turn
+                .access
+                .hold_records_lock(Some(lock_records(cx.turn.server.data.cluster(), queue_id)?));
         }
         cx.time_part(spec, args, |cx| {
             if !is_on_own_thread {

@@ -8,8 +8,9 @@ use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
 
-use aryavarth_topology::{META_GROUP, ShardCount, ShardId, ShardMap, Sharding, Slot};
 use parking_lot::{Mutex, MutexGuard};
+
+use crate::{META_GROUP, ShardCount, ShardId, ShardMap, Sharding, Slot};
 
 #[derive(Debug)]
 pub struct Slots {
@@ -106,7 +107,7 @@ impl Slots {
 }
 
 /// The slots of a shard after `split_off` were split off it; `None` for the meta group.
-pub(crate) fn slots_of(
+pub fn slots_of(
     slots: &Slots,
     shard: ShardId,
     split_off: &BTreeSet<ShardId>,

@@ -18,16 +18,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{Fullness, WriteBatch};
+use aryavarth_base::blocking::in_place;
 use aryavarth_base::clock;
 use aryavarth_node::LocalShards;
-use aryavarth_replication::{Backpressure, Basis, in_place};
-use aryavarth_topology::{CHANGES, Slot};
-use tokio::sync::mpsc;
-
-use super::{
+use aryavarth_replication::Basis;
+use aryavarth_topology::{Backpressure, CHANGES, Slot};
+use aryavarth_write_path::metrics::LogMetrics;
+use aryavarth_write_path::{
     Accepted, BatchError, BatchId, BatchNumber, Log, Order, Proposed, QueueId, WriteQueues,
 };
-use crate::metrics::LogMetrics;
+use tokio::sync::mpsc;
 
 /// Maximum number of batches of one queue in flight.
 const WINDOW: usize = 2;
@@ -47,7 +47,7 @@ struct Completion {
 
 /// Sends results to the [`CompletionTask`].
 #[derive(Clone)]
-pub struct CompletionSender {
+pub(crate) struct CompletionSender {
     results: mpsc::UnboundedSender<Completion>,
 }
 
@@ -59,7 +59,7 @@ impl CompletionSender {
 }
 
 /// The Raft log of a shard.
-pub struct RaftLog {
+pub(crate) struct RaftLog {
     queue_id: QueueId,
     shards: Arc<LocalShards>,
     completions: CompletionSender,
@@ -88,6 +88,22 @@ impl RaftLog {
     }
 }
 
+/// Converts the error of a Raft group into the error that the writers of a batch receive.
+fn batch_error(error: aryavarth_replication::Error) -> BatchError {
+    use aryavarth_replication::Error;
+    match error {
+        Error::NotLeader { .. }
+        | Error::QuorumLost
+        | Error::NoSuchShard { .. }
+        | Error::Stopped => BatchError::NotLed,
+        Error::Store(error) => error.into(),
+        other => BatchError::Undecided(match other {
+            Error::Unknown { cause } => cause.to_owned(),
+            other => other.to_string(),
+        }),
+    }
+}
+
 impl Log for RaftLog {
     fn propose(&self, proposed: &Arc<Proposed>) -> Result<Accepted, BatchError> {
         let local = self.shards.of(self.queue_id.shard());
@@ -106,7 +122,7 @@ impl Log for RaftLog {
         let effects = proposed.batch.len();
         let done = move |outcome: Result<_, aryavarth_replication::Error>| {
             drop(reservation);
-            completions.send(id, effects, outcome.map(drop).map_err(BatchError::from));
+            completions.send(id, effects, outcome.map(drop).map_err(batch_error));
         };
         group.propose_then(Arc::clone(&proposed.batch), Basis::Chain(proposed.chain), done);
         Ok(Accepted::InFlight)
@@ -135,7 +151,7 @@ impl Log for RaftLog {
 }
 
 /// Completes the batches of all queues, each queue in order.
-pub struct CompletionTask {
+pub(crate) struct CompletionTask {
     incoming: mpsc::UnboundedReceiver<Completion>,
     queues: BTreeMap<usize, PendingResults>,
 }
@@ -233,9 +249,9 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use aryavarth::{Effect, KeyspaceNumber};
+    use aryavarth_write_path::Routing;
 
     use super::*;
-    use crate::Routing;
 
     /// A log that refuses all batches while `refuses` is set.
     struct Fickle {

@@ -1,4 +1,4 @@
-//! Backpressure: the pace of writes that keeps the [backlog](crate::raft::backlog) of a majority short.
+//! Backpressure: the pace of writes that keeps the backlog of a majority short.
 //!
 //! At the target, writes go as fast as the followers apply them. Above it they go at no less than
 //! half of that speed. So they also continue when a follower with a long backlog becomes needed.
@@ -9,10 +9,6 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use crate::raft::backlog::Backlog;
-use crate::raft::timing::{Timeout, Timing};
-
-const TARGET: Timeout = Timeout::from_millis(750);
 /// A batch may always have this many effects.
 const MIN_BATCH: usize = 16;
 /// The longest pause for a narrow link: its measurement may include an outage.
@@ -21,20 +17,20 @@ const MAX_LINK_PAUSE: Duration = Duration::from_secs(2);
 /// The limits for the writes of a shard whose followers receive or apply entries slowly.
 #[derive(Clone, Copy, Debug)]
 pub struct Backpressure {
-    backlog: Backlog,
+    /// The estimated time that a majority needs to apply the entries that it has stored.
+    pub backlog: Duration,
+    /// The estimated time that a majority needs to apply one effect.
+    pub effect_time: Duration,
     /// The bytes a second that the followers receive, if that is a limit.
-    rate: Option<NonZeroU64>,
-    target: Duration,
+    pub rate: Option<NonZeroU64>,
+    /// The backlog at which writes are admitted exactly as fast as they are applied.
+    pub target: Duration,
 }
 
 impl Backpressure {
-    pub(crate) fn new(backlog: Backlog, rate: Option<NonZeroU64>, timing: Timing) -> Backpressure {
-        Backpressure { backlog, rate, target: timing.of(TARGET) }
-    }
-
     /// The number of effects at which a batch takes no more commands.
     pub fn max_batch(self) -> usize {
-        ((self.target / 2).div_duration_f64(self.backlog.effect_time) as usize).max(MIN_BATCH)
+        ((self.target / 2).div_duration_f64(self.effect_time) as usize).max(MIN_BATCH)
     }
 
     /// The same in bytes.
@@ -44,19 +40,19 @@ impl Backpressure {
 
     /// Whether batches need pauses between them.
     pub fn needs_pauses(self) -> bool {
-        self.rate.is_some() || self.backlog.time >= self.target / 3
+        self.rate.is_some() || self.backlog >= self.target / 3
     }
 
     /// The time from a batch with so many effects and bytes to the next one.
     pub fn pause_after(self, effects: usize, bytes: u64) -> Duration {
-        let factor = self.backlog.time.div_duration_f64(self.target).min(2.0);
-        let to_apply = self.backlog.effect_time.mul_f64(effects as f64 * factor);
+        let factor = self.backlog.div_duration_f64(self.target).min(2.0);
+        let to_apply = self.effect_time.mul_f64(effects as f64 * factor);
         let to_send = self.rate.map_or(0.0, |rate| bytes as f64 / rate.get() as f64);
         to_apply.max(Duration::from_secs_f64(2.0 * to_send)).min(self.max_pause())
     }
 
     /// The limit for the pauses of all earlier batches together.
     pub fn max_pause(self) -> Duration {
-        self.backlog.time.max(self.rate.map_or(Duration::ZERO, |_| MAX_LINK_PAUSE))
+        self.backlog.max(self.rate.map_or(Duration::ZERO, |_| MAX_LINK_PAUSE))
     }
 }

@@ -16,6 +16,7 @@ use std::fmt::{self, Display};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use aryavarth_connections::net::listener::SharedTls;
 use aryavarth_replication::{Certificates, Tls as PeerTls};
 use aryavarth_settings::{ClientCertificates, Config, TlsVersion, warn_if_public};
 use parking_lot::RwLock;
@@ -29,9 +30,6 @@ pub mod expiry;
 pub mod source;
 
 use self::expiry::Expiries;
-
-/// The TLS configuration of new connections; replaced as a whole when certificates change.
-pub type SharedTls = Arc<RwLock<Arc<ServerConfig>>>;
 
 /// Why the TLS settings cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,0 +1,44 @@
+//! Checks that this server has all the data that a backup is meant to contain. A standalone server
+//! always does, whereas a node may lack shards or lag behind their leaders.
+
+use std::path::Path;
+
+use aryavarth::{BackupReport, Term};
+use aryavarth_node::{NoBackup, NotWhole, ShardBackup};
+use aryavarth_topology::{ShardId, Slot};
+use aryavarth_types::dump::ALL_SLOTS;
+
+use super::Server;
+
+impl Server {
+    /// Copies the store.
+    ///
+    /// # Errors
+    /// The outer one if this node lacks a part of the cluster's data.
+    pub(crate) fn copy_all_data(
+        &self,
+        directory: &Path,
+    ) -> Result<aryavarth::Result<BackupReport>, NotWhole> {
+        match &self.cluster {
+            Some(cluster) => cluster.copy_whole(|| self.data.copy_store(directory)),
+            None => Ok(self.data.copy_store(directory)),
+        }
+    }
+
+    /// The shard that owns `slot`, or without one, all that this node leads.
+    pub(crate) fn begin_backups(&self, slot: Option<Slot>) -> Result<Vec<ShardBackup>, NoBackup> {
+        match (&self.cluster, slot) {
+            (Some(cluster), Some(slot)) => Ok(vec![cluster.begin_backup(slot)?]),
+            (Some(cluster), None) => cluster.begin_backups(),
+            (None, _) => {
+                Ok(vec![ShardBackup { shard: ShardId(1), slots: ALL_SLOTS, term: Term(0) }])
+            }
+        }
+    }
+
+    /// Checks that this node has led these shards without a break, and that none was split.
+    pub(crate) fn check_backups(&self, shards: &[ShardBackup]) -> Result<(), NoBackup> {
+        let Some(cluster) = &self.cluster else { return Ok(()) };
+        shards.iter().try_for_each(|shard| cluster.check_backup(shard))
+    }
+}
