@@ -25,13 +25,15 @@ mod pack;
 #[cfg(test)]
 mod tests;
 mod unpack;
+mod writer;
 
 use aryavarth::{Effect, ValueTag};
 
 pub use self::edit::{Edit, Filling};
 pub use self::format::{Arrival, Block, Item, Stored};
-pub use self::pack::{Emit, Packer, SortedPacker};
+pub use self::pack::{Emit, SortedPacker};
 pub use self::unpack::{each_element, elements_in, find};
+pub use self::writer::{RecordSink, emit_into, write_collection};
 use crate::elements::{ElementRef, Part, suffix};
 
 /// Maximum length of the suffix and the value of an element in a block, in bytes.

@@ -201,6 +201,12 @@ impl CollectionId {
         key.extend(element.get(ID_LENGTH..).unwrap_or_default());
         key
     }
+
+    /// Returns the key and the value of the record that names `key` as the [owner](Part::Owner) of
+    /// this collection. It must be written in the same batch as the root.
+    pub fn owner_record(self, keyspace: KeyspaceNumber, key: &[u8]) -> (Vec<u8>, Vec<u8>) {
+        (self.key(Part::Owner, &[]), owner(keyspace, key))
+    }
 }
 
 /// The value of the [owner](Part::Owner) of a collection: the keyspace and the key of its root.

@@ -16,7 +16,7 @@
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth::{Effect, ValueTag, WriteBatch};
 use aryavarth_topology::Slot;
-use aryavarth_types::blocks::{Emit, Packer};
+use aryavarth_types::blocks::{Emit, RecordSink, emit_into, write_collection};
 use aryavarth_types::chunks;
 use aryavarth_types::elements::{
     CollectionId, LONGEST_REWRITTEN, Part, Put, SHORTEST_DIVIDED, Scattered,
@@ -26,7 +26,7 @@ use aryavarth_types::types::{self, Division, ValueType, is_root};
 use super::batch_limits::ELEMENT_OVERHEAD;
 use super::changes::Change;
 use super::collections::{Collections, MALFORMED};
-use super::context::{Mode, Value};
+use super::context::{Context, Mode, Value};
 use super::elements::Elements;
 use super::encoding_limits;
 use super::write::Event;
@@ -46,6 +46,71 @@ pub(super) enum Occasion {
     Whole,
     /// A part of it has changed, unless the key is new.
     Change,
+}
+
+/// Stages records in the open batch, and proposes that batch whenever it is large, provided that the
+/// command may write elements ahead of their root.
+struct WriteAheadSink<'h, 'c, 's> {
+    cx: &'h mut Context<'c, 's>,
+    /// Estimated size of the elements that were admitted so far.
+    bytes: usize,
+}
+
+impl RecordSink for WriteAheadSink<'_, '_, '_> {
+    type Error = CommandError;
+
+    fn admit(&mut self, suffix: &[u8], value: &[u8]) -> CommandResult {
+        self.bytes += suffix.len() + value.len() + ELEMENT_OVERHEAD as usize;
+        self.cx.charge_write(self.bytes)?;
+        self.cx.limits().check_element(value.len())
+    }
+
+    fn write(&mut self, key: &[u8], effect: Effect<'_>) -> CommandResult {
+        self.cx.work().note_new_elements();
+        let state = self.cx.queue();
+        state.stage_record(key, effect);
+        let (records, bytes) = state.gathered();
+        let is_large = records >= MAX_PORTION || bytes >= MAX_PORTION_BYTES;
+        if is_large && self.cx.collections().may_write_ahead() {
+            self.cx.limits().make_room()?;
+        }
+        Ok(())
+    }
+}
+
+/// Buffers records for as long as all of them would fit into the open batch.
+struct SingleBatchSink<'h, 'c, 's> {
+    cx: &'h mut Context<'c, 's>,
+    records: WriteBatch,
+    /// Estimated size of the elements that were admitted so far.
+    bytes: u64,
+    /// Number of bytes that must remain free for the other writes of the command.
+    other: u64,
+}
+
+/// The elements of a collection do not fit into the open batch.
+struct BatchFull;
+
+impl SingleBatchSink<'_, '_, '_> {
+    fn check_room(&mut self) -> Result<(), BatchFull> {
+        let fits =
+            self.bytes <= MAX_TOGETHER && self.cx.limits().has_room(self.bytes + self.other, 0, 0);
+        if fits { Ok(()) } else { Err(BatchFull) }
+    }
+}
+
+impl RecordSink for SingleBatchSink<'_, '_, '_> {
+    type Error = BatchFull;
+
+    fn admit(&mut self, suffix: &[u8], value: &[u8]) -> Result<(), BatchFull> {
+        self.bytes += (suffix.len() + value.len()) as u64 + ELEMENT_OVERHEAD;
+        self.check_room()
+    }
+
+    fn write(&mut self, key: &[u8], effect: Effect<'_>) -> Result<(), BatchFull> {
+        self.records.push(key, effect);
+        Ok(())
+    }
 }
 
 impl Collections<'_, '_, '_> {
@@ -93,14 +158,11 @@ impl Collections<'_, '_, '_> {
         self.cx.charge_write(length)?;
         // Two more records: the root and the owner.
         let other = left + 2 * (key.len() as u64 + ELEMENT_OVERHEAD);
-        let division = match self.may_write_ahead() {
-            true => Some(self.scatter_ahead(id, scatter)?),
+        let root = match self.may_write_ahead() {
+            true => write_collection(id, scatter, &mut WriteAheadSink { cx: self.cx, bytes: 0 })?,
             false => self.scatter_together(id, other, scatter),
         };
-        let Some(division) = division.filter(|it| it.scattered == Scattered::Yes) else {
-            return Ok(None);
-        };
-        Ok(Some(Value { bytes: division.root(id), tag: value_type.root_tag(), expires_at: None }))
+        Ok(root.map(|bytes| Value { bytes, tag: value_type.root_tag(), expires_at: None }))
     }
 
     /// A value that is written once and read whole is cheapest as one record.
@@ -125,54 +187,21 @@ impl Collections<'_, '_, '_> {
         })
     }
 
-    /// Writes the elements into as many batches as they need.
-    fn scatter_ahead(
-        &mut self,
-        id: CollectionId,
-        scatter: &mut dyn FnMut(&mut Put<'_>) -> Division,
-    ) -> Result<Division, CommandError> {
-        let mut packer = Packer::new(id);
-        let mut outcome = Ok(());
-        let mut bytes = 0;
-        let division = scatter(&mut |part, suffix, value| {
-            if outcome.is_ok() {
-                bytes += suffix.len() + value.len() + ELEMENT_OVERHEAD as usize;
-                outcome = self
-                    .cx
-                    .charge_write(bytes)
-                    .and_then(|()| self.cx.limits().check_element(value.len()))
-                    .and_then(|()| self.write_ahead(|emit| packer.add(part, suffix, value, emit)));
-            }
-        });
-        outcome?;
-        self.write_ahead(|emit| packer.finish(division.compact, emit)).map(|()| division)
-    }
-
     /// Writes the elements into the open batch, if it then has room for `other` bytes.
     fn scatter_together(
         &mut self,
         id: CollectionId,
         other: u64,
         scatter: &mut dyn FnMut(&mut Put<'_>) -> Division,
-    ) -> Option<Division> {
-        let mut packer = Packer::new(id);
-        let mut records = WriteBatch::new();
-        let mut bytes = 0;
-        let mut emit = |key: &[u8], effect: Effect<'_>| _ = records.push(key, effect);
-        let division = scatter(&mut |part, suffix, value| {
-            bytes += (suffix.len() + value.len()) as u64 + ELEMENT_OVERHEAD;
-            if bytes <= MAX_TOGETHER {
-                packer.add(part, suffix, value, &mut emit);
-            }
-        });
-        if bytes > MAX_TOGETHER || !self.cx.limits().has_room(bytes + other, 0, 0) {
-            return None;
-        }
-        packer.finish(division.compact, &mut emit);
+    ) -> Option<Vec<u8>> {
+        let mut sink = SingleBatchSink { cx: self.cx, records: WriteBatch::new(), bytes: 0, other };
+        sink.check_room().ok()?;
+        let root = write_collection(id, scatter, &mut sink).ok()?;
+        let records = sink.records;
         self.cx.work().note_new_elements();
         let state = self.cx.queue();
         records.operations().for_each(|it| state.stage_record(it.key, it.effect));
-        Some(division)
+        root
     }
 
     /// Whether the elements of a new collection may be in earlier batches than its root.
@@ -186,20 +215,7 @@ impl Collections<'_, '_, '_> {
         &mut self,
         write: impl FnOnce(&mut Emit<'_>),
     ) -> CommandResult {
-        let mut outcome = Ok(());
-        write(&mut |key, effect| {
-            if outcome.is_err() {
-                return;
-            }
-            self.cx.work().note_new_elements();
-            let state = self.cx.queue();
-            state.stage_record(key, effect);
-            let (records, bytes) = state.gathered();
-            if self.may_write_ahead() && (records >= MAX_PORTION || bytes >= MAX_PORTION_BYTES) {
-                outcome = self.cx.limits().make_room();
-            }
-        });
-        Ok(outcome?)
+        emit_into(&mut WriteAheadSink { cx: self.cx, bytes: 0 }, write)
     }
 
     /// The value of `from`, which was just read, as it is written to `to`. The elements of a large

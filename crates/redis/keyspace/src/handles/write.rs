@@ -9,7 +9,7 @@
 use aryavarth::{Effect, KeyspaceNumber, UnixMillis};
 use aryavarth_acl::Opening;
 use aryavarth_settings::KeyEvents;
-use aryavarth_types::elements::{self, CollectionId, Part};
+use aryavarth_types::elements::{self, CollectionId};
 use aryavarth_types::types::{self, ValueType};
 use aryavarth_write_path::{Change, Note, Staged, State};
 
@@ -330,5 +330,6 @@ pub(crate) fn stage_owner(
     id: CollectionId,
     (keyspace, key): (KeyspaceNumber, &[u8]),
 ) {
-    state.stage_element(&id.key(Part::Owner, &[]), Some(&elements::owner(keyspace, key)));
+    let (element, owner) = id.owner_record(keyspace, key);
+    state.stage_element(&element, Some(&owner));
 }

@@ -93,7 +93,7 @@ pub(super) fn write(
 }
 
 /// Packs elements that come in any order.
-pub struct Packer {
+pub(super) struct Packer {
     id: CollectionId,
     short: ElementList,
     /// The places of single elements.

@@ -6,6 +6,7 @@ use aryavarth_topology::Slot;
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 
+use super::pack::Packer;
 use super::*;
 use crate::elements::{CollectionId, MIDDLE, SPACING, position_suffix};
 

@@ -2,14 +2,15 @@
 
 use std::sync::mpsc::{self, Receiver, Sender};
 
-use aryavarth::{Effect, Keyspace, WriteBatch};
-use aryavarth_topology::{Database, ELEMENTS};
+use aryavarth::{Effect, Keyspace, ValueTag, WriteBatch};
+use aryavarth_topology::{Database, ELEMENTS, Slot};
+use aryavarth_types::blocks::{RecordSink, write_collection};
 use aryavarth_types::catalog::{Entry, IfExists};
-use aryavarth_types::types;
+use aryavarth_types::elements::{CollectionId, Put, SHORTEST_DIVIDED, Scattered};
+use aryavarth_types::types::{self, Division, ValueType, is_root};
 
 use super::Directory;
 use super::catalog::{self, Added};
-use super::division::{Root, divide};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::formats::Operation;
@@ -19,6 +20,8 @@ use crate::remote::{ClusterIngest, RemoteIngest};
 const DIRECTORY_WINDOW: usize = 64;
 /// Maximum number of batches in flight to a server, to hide the network latency.
 const SERVER_WINDOW: usize = 4;
+/// Size in bytes at which a batch with elements of a large collection is written to a directory.
+const ELEMENT_BATCH_BYTES: u64 = 4 << 20;
 
 /// A batch of writes.
 #[derive(Clone, Debug, Default)]
@@ -61,23 +64,60 @@ impl Batch {
                 }
                 Operation::Set { key, value, tag, expires_at } => (key, value, tag, expires_at),
             };
-            // The server does not know keyspaces that the user has named.
-            let root = match directory.is_named {
-                true => None,
-                false => divide(&directory.store, &directory.keyspace, (&key, &value, tag))?,
-            };
-            let (value, tag) = match root {
-                None => (value, tag),
-                Some(Root { tag, bytes, owner: (element, owner) }) => {
-                    batch.in_keyspace(ELEMENTS.number).set(element, owner);
-                    batch.in_keyspace(directory.keyspace.number());
-                    (bytes, tag)
-                }
-            };
+            let root = write_elements(directory, (&key, &value, tag), &mut batch)?;
+            let (value, tag) = root.unwrap_or((value, tag));
             let (value, expires_at) = types::record(tag, value, expires_at);
             batch.push(&key, Effect::Set { value: &value, tag, expires_at });
         }
         Ok(batch)
+    }
+}
+
+/// Writes the elements of a large collection to a directory, and adds its owner to `batch`. Returns
+/// the root and its tag, which `batch` must store at `key`, or `None` if the value remains one record.
+fn write_elements(
+    directory: &Directory,
+    (key, value, tag): (&[u8], &[u8], ValueTag),
+    batch: &mut WriteBatch,
+) -> aryavarth::Result<Option<(Vec<u8>, ValueTag)>> {
+    let Directory { store, keyspace, is_named, .. } = directory;
+    // The server does not know keyspaces that the user has named.
+    if *is_named || value.len() < SHORTEST_DIVIDED || tag == ValueTag::PLAIN || is_root(tag) {
+        return Ok(None);
+    }
+    let Some(value_type) = ValueType::of(tag, value) else { return Ok(None) };
+    // An application may have a keyspace with this name.
+    let elements = store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered());
+    let Ok(elements) = elements else { return Ok(None) };
+    let id = CollectionId::new(Slot::of(key), fastrand::u64(..));
+    let mut sink = DirectorySink { elements, pending: WriteBatch::new() };
+    let mut scatter = |put: &mut Put<'_>| {
+        types::scatter(tag, value, put).unwrap_or(Division::new(Scattered::No, None))
+    };
+    let Some(root) = write_collection(id, &mut scatter, &mut sink)? else { return Ok(None) };
+    sink.elements.write(&sink.pending)?;
+    let (element, owner) = id.owner_record(keyspace.number(), key);
+    batch.in_keyspace(ELEMENTS.number).set(element, owner);
+    batch.in_keyspace(keyspace.number());
+    Ok(Some((root, value_type.root_tag())))
+}
+
+/// Writes the records of a large collection directly to the store, in batches of a limited size.
+struct DirectorySink {
+    elements: Keyspace,
+    pending: WriteBatch,
+}
+
+impl RecordSink for DirectorySink {
+    type Error = aryavarth::Error;
+
+    fn write(&mut self, key: &[u8], effect: Effect<'_>) -> aryavarth::Result<()> {
+        self.pending.push(key, effect);
+        if self.pending.bytes() >= ELEMENT_BATCH_BYTES {
+            self.elements.write(&self.pending)?;
+            self.pending.clear();
+        }
+        Ok(())
     }
 }
 
@@ -211,5 +251,45 @@ impl Ingest {
             Ingest::Directory(ingest) => Ok(ingest.directory.store.close()?),
             Ingest::Server(_) | Ingest::Cluster(_) => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth::KvStore;
+    use aryavarth_types::sorted_set::SortedSet;
+    use aryavarth_types::types::Collection;
+
+    use super::*;
+    use crate::store::{Detail, LargeCollections, Record, refuse};
+
+    #[test]
+    fn a_divided_collection_is_read_as_a_whole() {
+        let store = KvStore::in_memory().unwrap();
+        let names: Vec<String> = (0..60_000).map(|number| format!("member {number}")).collect();
+        let scores = (0..).map(f64::from);
+        let set: SortedSet = names.iter().map(String::as_bytes).zip(scores).collect();
+        let mut value = Vec::new();
+        let tag = ValueType::SortedSet.tag();
+        set.encode(&mut value);
+        let directory = Directory::new(store.clone(), None).unwrap();
+        let mut batch = WriteBatch::new();
+        let (root, root_tag) =
+            write_elements(&directory, (b"key", &value, tag), &mut batch).unwrap().unwrap();
+        assert_eq!(root_tag, ValueType::SortedSet.root_tag());
+        let record = |value: &[u8], tag| Record {
+            key: b"key".to_vec(),
+            value: value.to_vec(),
+            tag,
+            version: None,
+            expires_at: None,
+        };
+        let all = LargeCollections::of(&store).unwrap();
+        let whole = all.resolve(record(&root, root_tag), Detail::Everything, &mut refuse).unwrap();
+        assert!(whole == Some(record(&value, tag)));
+        let small =
+            write_elements(&directory, (b"key", b"\0\x01\0\0\0\0\0\0\0\0\x01a", tag), &mut batch)
+                .unwrap();
+        assert!(small.is_none());
     }
 }

@@ -5,7 +5,6 @@
 
 mod catalog;
 mod directory;
-mod division;
 mod ingest;
 mod large_collections;
 mod span;
