@@ -179,6 +179,11 @@ impl<D: Clone> Raft<D> {
                 self.library.report_failure(to);
                 return self.pause(to);
             }
+            (_, Response::Deferred) if follower.in_flight.contains(&ticket.number) => {
+                follower.in_flight.clear();
+                follower.forget_failures();
+                return self.library.report_failure(to);
+            }
             _ if follower.in_flight.contains(&ticket.number) => {
                 follower.note_failure(ticket, now);
                 return self.library.report_failure(to);

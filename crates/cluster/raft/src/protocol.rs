@@ -111,6 +111,9 @@ pub enum Response {
     Accepted,
     /// To a heartbeat: the promise is renewed, but the commit of a configuration is not durable yet.
     Syncing,
+    /// The entries have arrived, but the receiver has no disk space for them yet. The leader sends them
+    /// again after the next heartbeat, and does not count this as a failure of the network.
+    Deferred,
     /// The receiver cannot take the request now. The caller also passes this answer for a request
     /// that has failed.
     Refused,

@@ -145,7 +145,7 @@ pub struct Answer {
     #[prost(uint64, optional, tag = "22")]
     pub room_for_removes: ::core::option::Option<u64>,
     /// An answer without a known body is a refusal.
-    #[prost(oneof = "answer::Body", tags = "2, 3, 4, 5, 7, 8, 9, 10")]
+    #[prost(oneof = "answer::Body", tags = "2, 3, 4, 5, 7, 8, 9, 10, 11")]
     pub body: ::core::option::Option<answer::Body>,
 }
 /// Nested message and enum types in `Answer`.
@@ -172,6 +172,9 @@ pub mod answer {
         /// One bit for each accepted renewal, the first one lowest.
         #[prost(uint64, tag = "10")]
         Renewed(u64),
+        /// The node has no disk space for the entries yet.
+        #[prost(message, tag = "11")]
+        Deferred(super::Empty),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -185,6 +185,7 @@ pub(crate) fn answer(answer: Response, disk: DiskReport) -> proto::Answer {
             Some(answer::Body::VoteDenied(proto::VoteDenied { committed: committed.map(id) }))
         }
         Response::Syncing => Some(answer::Body::Syncing(proto::Empty {})),
+        Response::Deferred => Some(answer::Body::Deferred(proto::Empty {})),
         Response::Installed(base) => Some(answer::Body::Installed(id(base))),
         Response::Outdated(term) => Some(answer::Body::Outdated(term.0)),
         Response::Refused | Response::Contradiction(_) => None,
@@ -208,6 +209,7 @@ pub(crate) fn to_answer(answer: &proto::Answer) -> Response {
             Response::VoteDenied { committed: denied.committed.map(to_id) }
         }
         Some(answer::Body::Syncing(_)) => Response::Syncing,
+        Some(answer::Body::Deferred(_)) => Response::Deferred,
         Some(answer::Body::Installed(base)) => Response::Installed(to_id(base)),
         Some(answer::Body::Outdated(term)) => Response::Outdated(Term(term)),
         Some(answer::Body::Received(_) | answer::Body::Renewed(_)) | None => Response::Refused,
@@ -333,6 +335,7 @@ mod tests {
         for before in [
             Response::Accepted,
             Response::Syncing,
+            Response::Deferred,
             Response::Refused,
             mismatch(None),
             mismatch(Some(EntryId::new(0, 0))),

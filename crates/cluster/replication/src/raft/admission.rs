@@ -7,9 +7,9 @@
 //!
 //! - A leader proposes a batch only if a majority will have room for it after compaction, and waits
 //!   until its own disk has that room. See [`Group::reserve_space`](crate::Group::reserve_space).
-//! - A follower refuses a request whose entries do not fit yet, and asks compaction for the room. To
-//!   Raft this is a lost message, which the leader sends again. The follower still receives
-//!   heartbeats, so it continues to commit, purge and compact.
+//! - A follower discards a request whose entries do not fit yet, answers that they are deferred, and
+//!   asks compaction for the room. The leader sends them again after each heartbeat. In the meantime
+//!   the follower continues to commit, purge and compact.
 //!
 //! If a follower still lacks the room after [`MAX_DEFERRAL`], it accepts the entries. The failed append
 //! then stops the replica, which reports the full disk to the operator.

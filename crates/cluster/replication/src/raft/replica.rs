@@ -312,7 +312,7 @@ impl Replica {
         let respond: Respond = match &request.body {
             Body::Append { entries, .. } => {
                 let Some(reservation) = self.admission.admit_entries(&*self.store, entries) else {
-                    return respond(wire::answer(Response::Refused, DiskReport::of(&*self.store)));
+                    return respond(wire::answer(Response::Deferred, DiskReport::of(&*self.store)));
                 };
                 Box::new(move |answer| {
                     drop(reservation);
