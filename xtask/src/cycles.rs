@@ -8,8 +8,9 @@ use crate::tree::Tree;
 /// The first place at which one module names another.
 type Imports<'a> = BTreeMap<(&'a str, String), String>;
 
-/// The modules in the folders `groups` count as top-level modules.
-pub fn check(tree: &Tree, name: &str, groups: &[&str]) -> Vec<String> {
+/// Reports the import cycles of the crate `name`. Imports by the module `hub` are ignored, and the
+/// modules in the directories `groups` count as top-level modules.
+pub fn check(tree: &Tree, name: &str, hub: Option<&str>, groups: &[&str]) -> Vec<String> {
     let files: Vec<_> = tree.product().filter(|file| file.in_crate().0 == name).collect();
     if files.is_empty() {
         return vec![format!("{name}: must have no cycles, but is no crate")];
@@ -38,7 +39,7 @@ pub fn check(tree: &Tree, name: &str, groups: &[&str]) -> Vec<String> {
             }
         }
     }
-    imports.retain(|(from, _), _| *from != name);
+    imports.retain(|(from, _), _| Some(*from) != hub);
     let cyclic = imports.iter().filter(|((from, to), _)| from != to && reaches(&imports, to, from));
     cyclic.map(|((from, to), place)| format!("{place}: {from} imports {to} in a cycle")).collect()
 }
@@ -104,7 +105,7 @@ mod tests {
     fn each_form_of_an_import_closes_a_cycle() {
         for text in ["crate::a::f();", "use crate::{\nd::{e, f},\na};", "use super::super::a;"] {
             assert_eq!(
-                places(&check(&with_last(text), "x", &[])),
+                places(&check(&with_last(text), "x", Some("x"), &[])),
                 ["a.rs:2", "b/mod.rs:1", "c/part.rs:1"].map(|it| format!("crates/x/src/{it}"))
             );
         }
@@ -117,14 +118,14 @@ mod tests {
             ("crates/x/src/a.rs", "use crate::b::B;"),
             ("crates/x/src/b.rs", "use crate::Other;"),
         ];
-        assert_eq!(check(&Tree::of(&files), "x", &[]).len(), 2);
+        assert_eq!(check(&Tree::of(&files), "x", Some("x"), &[]).len(), 2);
     }
 
     #[test]
     fn the_module_with_the_state_of_the_crate_may_import_its_users() {
         let files =
             [("crates/x/src/x.rs", "use crate::a;"), ("crates/x/src/a.rs", "use crate::x;")];
-        assert!(check(&Tree::of(&files), "x", &[]).is_empty());
+        assert!(check(&Tree::of(&files), "x", Some("x"), &[]).is_empty());
     }
 
     #[test]
@@ -136,17 +137,17 @@ mod tests {
                 ("crates/x/src/g/low/mod.rs", text),
             ])
         };
-        assert!(check(&with_low(""), "x", &["g"]).is_empty());
-        assert!(!check(&with_low(""), "x", &[]).is_empty());
+        assert!(check(&with_low(""), "x", Some("x"), &["g"]).is_empty());
+        assert!(!check(&with_low(""), "x", Some("x"), &[]).is_empty());
         for text in ["use super::high;", "use crate::g::{high};", "use crate::a;"] {
-            assert!(!check(&with_low(text), "x", &["g"]).is_empty(), "{text}");
+            assert!(!check(&with_low(text), "x", Some("x"), &["g"]).is_empty(), "{text}");
         }
     }
 
     #[test]
     fn comments_tests_and_inner_modules_close_none() {
         let text = "// crate::a\n#[cfg(test)]\nuse crate::a;\nuse super::a;\nuse crate::{d::{a}};";
-        assert!(check(&with_last(text), "x", &[]).is_empty());
-        assert_eq!(places(&check(&with_last(text), "renamed", &[])), ["renamed"]);
+        assert!(check(&with_last(text), "x", Some("x"), &[]).is_empty());
+        assert_eq!(places(&check(&with_last(text), "renamed", Some("x"), &[])), ["renamed"]);
     }
 }

@@ -59,7 +59,7 @@ fn layout(tree: &Tree) -> Vec<String> {
         crates::aliases(tree),
         rules::WITHOUT_CYCLES
             .iter()
-            .flat_map(|name| cycles::check(tree, name, rules::GROUPS_OF_MODULES))
+            .flat_map(|&(name, hub)| cycles::check(tree, name, hub, rules::GROUPS_OF_MODULES))
             .collect(),
     ]
     .concat()

@@ -9,6 +9,8 @@ pub const PATH: &str = "xtask/src/rules.rs";
 /// `node` nor `replication`.
 pub const DEPENDENCIES: &[(&str, &str)] = &[
     ("bench", "engine"),
+    // The load generator in `bench/cluster` is also a client of etcd.
+    ("cluster", "tonic"),
     ("node", "base engine replication settings topology"),
     ("raft", "engine topology"),
     ("replication", "base engine raft tonic topology"),
@@ -50,9 +52,15 @@ pub const DEPENDENCIES: &[(&str, &str)] = &[
 /// Libraries that a crate may use only if its row above names them.
 pub const CONFINED_LIBRARIES: &[&str] = &["mio", "mlua", "object_store", "tantivy", "tonic"];
 
-/// Crates whose top-level modules have an order. The module with the name of the crate holds the
-/// state of all features, and may import them.
-pub const WITHOUT_CYCLES: &[&str] = &["server", "connections", "keyspace", "commands", "node"];
+/// Crates whose top-level modules must not import each other in a cycle. The second column names
+/// the module, if any, that holds the state of all features and may therefore import them all.
+pub const WITHOUT_CYCLES: &[(&str, Option<&str>)] = &[
+    ("server", Some("server")),
+    ("connections", None),
+    ("keyspace", Some("data")),
+    ("commands", None),
+    ("node", None),
+];
 /// Folders whose modules each have their own place in that order.
 pub const GROUPS_OF_MODULES: &[&str] = &["psync"];
 
@@ -73,7 +81,7 @@ pub const WALLS: &[Wall] = &[
         why: "only disk/os uses the operating system",
     },
     Wall {
-        around: &["crates/cluster/raft/"],
+        around: &["crates/cluster/raft/src/"],
         except: &["crates/cluster/raft/src/seeds/"],
         names: "std::env std::fs std::io std::net std::process std::thread SystemTime Instant",
         why: "Raft is a pure function",

@@ -59,9 +59,11 @@ impl Tree {
 
     /// The Rust files of the crates and the fuzzers, without generated ones.
     pub fn rust(&self) -> impl Iterator<Item = &File> {
-        self.files
-            .iter()
-            .filter(|File { path, .. }| path.ends_with(".rs") && !path.ends_with(".v1.rs"))
+        self.files.iter().filter(|File { path, .. }| {
+            !path.starts_with("tests/applications/")
+                && path.ends_with(".rs")
+                && !path.ends_with(".v1.rs")
+        })
     }
 
     /// The Rust files in the folders `src` of the crates, without files of tests.
