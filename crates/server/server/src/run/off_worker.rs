@@ -17,7 +17,8 @@
 //! # Invariants
 //! - Locks are taken in one order: the lent session, the catalog, and then the keys, by ascending queue.
 //! - Writes commit only under a lock that was taken before the unit read anything. A unit that writes
-//!   unexpectedly, or whose snapshot has ended, therefore runs again under a lock.
+//!   unexpectedly, or whose snapshot has ended, therefore runs again under a lock. A unit with
+//!   [`Isolation::None`] never runs again, because its effects on the server cannot be rolled back.
 
 use std::sync::Arc;
 
@@ -149,6 +150,10 @@ pub(super) trait MovedUnit: Send + 'static {
 }
 
 /// Runs `unit` on another thread, while its connection waits for the reply.
+///
+/// The caller may already have [lent](Session::lend) its session to `unit`. The connection keeps its
+/// sender and database during a loan, so both are still copied correctly. The copy lacks the tracking
+/// mode, however, so such a unit must run in the lent session by overriding [`MovedUnit::with_session`].
 pub(super) fn start(
     cx: &mut ServerContext<'_, '_>,
     unit: impl MovedUnit,
@@ -213,7 +218,8 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
         let (mut result, mut finished) = run_body(snapshot.clone(), reply);
         // A snapshot ends if it lasts too long while others write a lot, or if the disk is full.
         let has_ended = snapshot.is_some_and(|it| it.has_ended());
-        if has_ended || lock.is_none() && finished.has_writes() {
+        let is_isolated = !matches!(plan.isolation, Isolation::None);
+        if is_isolated && (has_ended || lock.is_none() && finished.has_writes()) {
             if detached.reads_follower() {
                 return Err(KEYS_CHANGED);
             }
@@ -229,7 +235,7 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
             }
             (Some(lock), _) => detached.commit(server, lock, &unit.keys(), finished)?,
             (None, _) => {
-                if !matches!(plan.isolation, Isolation::None) {
+                if is_isolated {
                     detached.confirm(server.cluster.as_deref())?;
                 }
                 finished.commit_without_writes(server);
@@ -242,11 +248,12 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
     fn lock_keys(&self, scope: LockScope) -> Result<WriteLock<'e>, CommandError> {
         let data = &*self.server.data;
         let queue_id = self.detached.queue_id;
-        let keys = self.unit.keys();
+        let mut keys = Vec::new();
         let (queue_ids, locked) = match scope {
             LockScope::AllShards => (data.queue_ids(), Locked::All),
             LockScope::Shard => (QueueIds::only(queue_id), Locked::All),
             LockScope::Keys | LockScope::KeysOfDatabase => {
+                keys = self.unit.keys();
                 (QueueIds::only(queue_id), Locked::keys(keys.iter().copied()))
             }
         };

@@ -263,7 +263,7 @@ fn run_all(
 ) -> CommandResult {
     let result = cx.atomically(reply, |cx, reply| run_each(cx, transaction, resolver, reply));
     result.map_err(|error| match error {
-        CommandError::Again(_) | CommandError::Retry(_) => error,
+        CommandError::Again(_) | CommandError::Retry(_) | CommandError::NoLeader => error,
         error => aborted(&error.to_string()),
     })
 }

@@ -122,6 +122,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
                 Some(
                     stop @ (CommandError::Again(_)
                     | CommandError::Retry(_)
+                    | CommandError::NoLeader
                     | CommandError::Store(_)),
                 ),
                 _,
