@@ -8,6 +8,12 @@
 
 use crate::ErrorReply;
 
+/// The beginning of the reply to `EXEC` if it names the error that discarded the transaction.
+pub const EXEC_ABORT_PREFIX: &str = "EXECABORT Transaction discarded because of: ";
+
+/// The error for a search that has exceeded its timeout. As in Redis, it has no error code.
+pub const SEARCH_TIMEOUT: &str = "Timeout limit was reached";
+
 /// The code with which an error reply begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
@@ -91,7 +97,7 @@ impl ErrorKind {
     /// Classifies the text of an error. If it reports a discarded transaction, classifies the error
     /// that caused the transaction to be discarded.
     pub fn of_cause(text: &str) -> ErrorKind {
-        let cause = text.strip_prefix("EXECABORT Transaction discarded because of: ");
+        let cause = text.strip_prefix(EXEC_ABORT_PREFIX);
         ErrorKind::of(cause.unwrap_or(text))
     }
 }
@@ -101,6 +107,12 @@ impl ErrorKind {
 pub enum ErrorReason {
     /// The server does not have the command.
     UnknownCommand,
+    /// The server has the command, but rejects its syntax or its number of arguments.
+    InvalidSyntax,
+    /// `EXEC` has discarded the transaction because one of its commands could not be queued.
+    QueueingFailed,
+    /// A search has exceeded its timeout.
+    SearchTimeout,
     /// The command did not run because its shard has no leader.
     NoLeader,
     /// The name of a search index is in use by a different index.
@@ -127,7 +139,36 @@ impl ErrorReply {
 
     /// Classifies the error by its wording. Prefer [`kind`](Self::kind) where the code is enough.
     pub fn reason(&self) -> ErrorReason {
-        match self.to_string() {
+        ErrorReason::of(&self.to_string())
+    }
+
+    /// Returns the nested error if this one reports why a transaction was discarded.
+    pub fn abort_cause(&self) -> Option<ErrorReply> {
+        self.to_string().strip_prefix(EXEC_ABORT_PREFIX).map(ErrorReply::new)
+    }
+
+    /// Returns whether any part of the error reports an unknown command. Unlike
+    /// [`ErrorReason::UnknownCommand`], this includes errors to which a proxy has added a prefix.
+    pub fn mentions_unknown_command(&self) -> bool {
+        self.to_string().contains("unknown command")
+    }
+}
+
+impl ErrorReason {
+    /// Classifies an encoded reply. Returns `None` if the reply is not an error.
+    pub fn of_reply(reply: &[u8]) -> Option<ErrorReason> {
+        let text = reply.strip_prefix(b"-")?.trim_ascii_end();
+        Some(ErrorReason::of(&String::from_utf8_lossy(text)))
+    }
+
+    fn of(text: &str) -> ErrorReason {
+        match text {
+            SEARCH_TIMEOUT => ErrorReason::SearchTimeout,
+            text if text.starts_with("EXECABORT Transaction discarded because of previous") => {
+                ErrorReason::QueueingFailed
+            }
+            text if text.starts_with("ERR syntax error") => ErrorReason::InvalidSyntax,
+            text if text.starts_with("ERR wrong number") => ErrorReason::InvalidSyntax,
             text if text.starts_with("ERR unknown command") => ErrorReason::UnknownCommand,
             text if text.starts_with("CLUSTERDOWN No leader") => ErrorReason::NoLeader,
             text if text.starts_with("ERR another index has the name") => {
@@ -162,5 +203,12 @@ mod tests {
         let text = "EXECABORT Transaction discarded because of: MISCONF the disk is full";
         assert_eq!(ErrorKind::of(text), ErrorKind::Other);
         assert_eq!(ErrorKind::of_cause(text), ErrorKind::DiskFull);
+        assert_eq!(ErrorReply::new(text).abort_cause().unwrap().kind(), ErrorKind::DiskFull);
+    }
+
+    #[test]
+    fn other_unknown_words_are_not_mistaken_for_an_unknown_command() {
+        assert!(ErrorReply::new("ERR proxy: unknown command 'x'").mentions_unknown_command());
+        assert!(!ErrorReply::new("ERR unknown error").mentions_unknown_command());
     }
 }

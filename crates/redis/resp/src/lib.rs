@@ -37,7 +37,7 @@ pub use ahead::Ahead;
 pub use args::{Args, Arguments, OwnedRequest};
 pub use command::{Command, cmd};
 pub use counted::{CountedItems, ItemsEnd};
-pub use error_kind::{ErrorKind, ErrorReason};
+pub use error_kind::{EXEC_ABORT_PREFIX, ErrorKind, ErrorReason, SEARCH_TIMEOUT};
 pub use framing::is_one_reply;
 pub use inline::{UnbalancedQuotes, split as split_inline};
 pub use part::Part;

@@ -21,7 +21,7 @@ pub enum SearchError {
     /// The request exceeds a fixed limit.
     #[error("ERR the limit of {most} {what} is exceeded")]
     Limit { what: &'static str, most: usize },
-    #[error("Timeout limit was reached")]
+    #[error("{}", aryavarth_resp::SEARCH_TIMEOUT)]
     Timeout,
     /// The parser has panicked on a definition.
     #[error("{}", aryavarth_base::containment::Panicked)]

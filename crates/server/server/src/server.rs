@@ -355,7 +355,10 @@ impl Server {
     pub(crate) fn note_error(&self, sender: Sender, error: &CommandError) {
         if sender == Sender::Server {
             self.stats.replication().add_failed_command();
-            self.replica.ledger.note_error(&self.config, &error.to_string());
+            // The replication link sees only the reply, and both must agree on whether the command is
+            // skipped. The error is therefore classified by its code instead of its variant.
+            let kind = aryavarth_resp::ErrorKind::of_cause(&error.to_string());
+            self.replica.ledger.note_error(&self.config, kind);
         }
     }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use aryavarth_connections::net::PeerReplies;
 use aryavarth_node::{CLIENT_REQUESTS, Member, NodeError, reason_to_retry};
 use aryavarth_replication::{Error, Timeout};
-use aryavarth_resp::Protocol;
+use aryavarth_resp::{ErrorKind, Protocol};
 use aryavarth_topology::{Database, NodeId, ShardId};
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -190,8 +190,10 @@ pub(super) async fn ask(
 
 /// The node that a `MOVED` among the replies names.
 fn named(member: &Member, replies: &str) -> Option<NodeId> {
-    let moved = replies.lines().find_map(|line| line.strip_prefix("-MOVED "))?;
-    let address = moved.split_once(' ')?.1;
+    let moved = replies
+        .lines()
+        .find(|line| ErrorKind::of_reply(line.as_bytes()) == Some(ErrorKind::Moved))?;
+    let address = moved.splitn(3, ' ').nth(2)?;
     let topology = member.topology()?;
     topology
         .nodes()

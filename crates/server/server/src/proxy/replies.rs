@@ -1,5 +1,7 @@
 //! Takes the replies of another node apart. The client gets their bytes unchanged.
 
+use aryavarth_resp::{EXEC_ABORT_PREFIX, ErrorReason};
+
 /// The reply that follows the skipped lines, or a single error that refuses all requests. `None` if
 /// there are fewer replies than requests.
 pub(super) fn last_reply(replies: &[u8], skipped: usize) -> Option<&[u8]> {
@@ -15,10 +17,8 @@ pub(super) fn last_reply(replies: &[u8], skipped: usize) -> Option<&[u8]> {
 pub(super) fn with_reason(reply: &[u8], replies: &[u8], skipped: usize) -> Vec<u8> {
     let mut lines = replies.split_inclusive(|byte| *byte == b'\n').take(skipped);
     match lines.find_map(|line| line.strip_prefix(b"-")) {
-        Some(error)
-            if reply.starts_with(b"-EXECABORT Transaction discarded because of previous") =>
-        {
-            [b"-EXECABORT Transaction discarded because of: ", error].concat()
+        Some(error) if ErrorReason::of_reply(reply) == Some(ErrorReason::QueueingFailed) => {
+            [b"-", EXEC_ABORT_PREFIX.as_bytes(), error].concat()
         }
         _ => reply.to_vec(),
     }

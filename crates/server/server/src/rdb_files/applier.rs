@@ -42,13 +42,13 @@ pub(crate) struct Refused {
 impl Refused {
     /// Whether the command would be refused again.
     pub fn is_lasting(&self) -> bool {
-        is_lasting(&self.error)
+        is_lasting(ErrorKind::of_cause(&self.error))
     }
 }
 
 /// Whether a command would get this error again.
-pub(crate) fn is_lasting(error: &str) -> bool {
-    !PASSING.contains(&ErrorKind::of_cause(error))
+pub(crate) fn is_lasting(error: ErrorKind) -> bool {
+    !PASSING.contains(&error)
 }
 
 /// Where commands are applied.

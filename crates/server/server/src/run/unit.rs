@@ -163,7 +163,7 @@ impl<'s> Unit<'s> {
 /// The error of an `EXEC` that was itself refused. It ends the transaction.
 pub(crate) fn aborted(why: &str) -> CommandError {
     let why = why.strip_prefix("ERR ").unwrap_or(why);
-    CommandError::new(format!("EXECABORT Transaction discarded because of: {why}"))
+    CommandError::new(format!("{}{why}", aryavarth_resp::EXEC_ABORT_PREFIX))
 }
 
 impl ServerContext<'_, '_> {

@@ -16,8 +16,10 @@ use aryavarth_base::containment::contain;
 use aryavarth_indexer::{Call, Definition, Running, command_error};
 use aryavarth_keyspace::error::{CommandError, CommandResult, NO_MEMORY};
 use aryavarth_keyspace::handles::copies::OVERHEAD;
-use aryavarth_query::{Defaults, Expansion, Found, Host, Part, Request, SearchError};
-use aryavarth_resp::{Args, Command, ErrorKind, ErrorReply, OwnedRequest, Reply, Value, cmd};
+use aryavarth_query::{Defaults, Expansion, Found, Host, Part, Request};
+use aryavarth_resp::{
+    Args, Command, ErrorKind, ErrorReason, ErrorReply, OwnedRequest, Reply, Value, cmd,
+};
 use aryavarth_topology::Database;
 use aryavarth_types::catalog;
 
@@ -202,8 +204,9 @@ fn error_of_shard(error: &ErrorReply) -> CommandError {
     let text = error.to_string();
     match error.kind() {
         ErrorKind::OutOfMemory => CommandError::SearchMemory(text.into()),
-        // As in Redis, the reply for a timeout has no error code.
-        _ if text == SearchError::Timeout.to_string() => CommandError::SearchTimeout(text.into()),
+        _ if error.reason() == ErrorReason::SearchTimeout => {
+            CommandError::SearchTimeout(text.into())
+        }
         _ => CommandError::new(text),
     }
 }

@@ -57,18 +57,14 @@ pub fn refused(
 /// Whether Aryavarth has undone a transaction because one of its records exceeds a limit. Reasons that
 /// concern all records begin with a code, such as `MISCONF`.
 pub fn is_undone_by_record(error: &ErrorReply) -> bool {
-    let details = error.details().unwrap_or_default();
-    let reason = details.strip_prefix("Transaction discarded because of: ");
-    reason.and_then(|it| it.split(' ').next()).is_some_and(|word| word.contains(char::is_lowercase))
+    error.abort_cause().is_some_and(|cause| cause.code().contains(char::is_lowercase))
 }
 
 /// Whether the key or the value is the reason for an error reply to a write. Otherwise the server
 /// would refuse other records, too.
 fn is_about_record(error: &ErrorReply) -> bool {
-    let details = error.details().unwrap_or_default();
-    let is_about_command = ["unknown command", "syntax error", "wrong number"]
-        .iter()
-        .any(|it| details.starts_with(*it));
+    let is_about_command =
+        matches!(error.reason(), ErrorReason::UnknownCommand | ErrorReason::InvalidSyntax);
     error.kind() == ErrorKind::Generic && !is_about_command
 }
 

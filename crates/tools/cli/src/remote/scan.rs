@@ -6,7 +6,7 @@ use std::hash::{BuildHasher, RandomState};
 
 use aryavarth::UnixMillis;
 use aryavarth::disk::{Disk, OsDisk};
-use aryavarth_resp::{Command, ErrorReason, Value, cmd};
+use aryavarth_resp::{Command, Value, cmd};
 
 use super::kind::ServerKind;
 use super::link::{Effect, Link};
@@ -147,14 +147,7 @@ impl Times {
     pub fn of(link: &mut Link) -> Result<Times> {
         let probe = Times::Instants.command(b"aryavarth");
         match link.try_ask(&probe, Effect::Reads)? {
-            Value::Error(error)
-                if matches!(
-                    error.reason(),
-                    ErrorReason::UnknownCommand | ErrorReason::UnknownWord
-                ) =>
-            {
-                Ok(Times::Remaining)
-            }
+            Value::Error(error) if error.mentions_unknown_command() => Ok(Times::Remaining),
             // Other errors are reported if they occur with a relevant key.
             _ => Ok(Times::Instants),
         }

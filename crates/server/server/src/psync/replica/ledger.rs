@@ -21,6 +21,7 @@ use aryavarth::limits::MAX_SEGMENT_SIZE;
 use aryavarth::{Effect, Operation, WriteBatch};
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_resp::ErrorKind;
 use aryavarth_settings::{LiveConfig, Switch};
 use aryavarth_topology::replacement::Phase;
 use aryavarth_topology::reserved::REPLACEMENT;
@@ -181,7 +182,7 @@ impl Ledger {
     }
 
     /// Called for an error reply. `skip-unreadable` lets the stream go on without the command.
-    pub fn note_error(&self, config: &LiveConfig, error: &str) {
+    pub fn note_error(&self, config: &LiveConfig, error: ErrorKind) {
         let is_skipped = config.current().skip_unreadable == Switch::Yes && is_lasting(error);
         if !is_skipped && self.entries.lock().running.is_some() {
             self.is_stopped.store(true, Ordering::Relaxed);
