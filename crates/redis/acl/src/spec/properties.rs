@@ -52,6 +52,9 @@ impl Properties {
     pub const ADDS_NO_STREAM_ENTRIES: Properties = Properties(1 << 17);
     /// The command counts as a use of its keys even after `CLIENT NO-TOUCH`.
     pub const ALWAYS_TOUCHES: Properties = Properties(1 << 18);
+    /// Replicas may receive the command's change as commands of its module type instead of as the whole
+    /// value. Their names must contain a dot, by which the server recognizes them in a replication stream.
+    pub const REPLICATES_AS_MODULE: Properties = Properties(1 << 19);
 
     /// Returns the union of both sets.
     #[must_use]

@@ -4,6 +4,7 @@ mod items;
 mod options;
 mod whole;
 
+use aryavarth_acl::spec::Properties;
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::error::CommandError;
 
@@ -30,6 +31,7 @@ const PER_BYTE: &str = "O(bytes of the piece)";
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("bf.reserve", whole::reserve)
+        .property(Properties::REPLICATES_AS_MODULE)
         .arity(-4)
         .flags("write denyoom")
         .key(1, "RW insert")
@@ -89,6 +91,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("Reads the next piece of a filter, for BF.LOADCHUNK", "1.0.0", PER_BYTE)
         .arguments(&[arg::KEY, arg::integer("iterator")]),
     Command::new("bf.loadchunk", whole::loadchunk)
+        .property(Properties::REPLICATES_AS_MODULE)
         .arity(4)
         .flags("write denyoom")
         .key(1, "RW update")
@@ -97,7 +100,10 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 const fn adding(name: &'static str, run: Handler) -> Command {
-    Command::new(name, run).flags("write denyoom").key(1, "RW access update")
+    Command::new(name, run)
+        .property(Properties::REPLICATES_AS_MODULE)
+        .flags("write denyoom")
+        .key(1, "RW access update")
 }
 
 const fn reading(name: &'static str, run: Handler) -> Command {

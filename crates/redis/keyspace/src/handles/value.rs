@@ -10,6 +10,7 @@ use std::convert::Infallible;
 use std::marker::PhantomData;
 
 use aryavarth::UnixMillis;
+use aryavarth_acl::spec::Properties;
 use aryavarth_resp::Command;
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::Slot;
@@ -115,9 +116,9 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
         event: &'static str,
         describe: impl FnOnce() -> Vec<Command>,
     ) -> CommandResult {
-        // The dot marks the commands of module types. A replica without the module would ignore
-        // them, so the server must recognize them.
-        if !self.cx.spec.name.contains('.') {
+        // A replica without the module would ignore its commands, so they are only sent if the server
+        // can recognize them in the replication stream.
+        if !self.cx.spec.has(Properties::REPLICATES_AS_MODULE) {
             return self.save(state, event);
         }
         let change = Change::partial(self.cx, self.key, |it| {

@@ -196,6 +196,28 @@ pub fn all() -> std::slice::Iter<'static, Registered> {
     ALL.iter()
 }
 
+/// Returns the ID of the command that is declared as `full_name`, regardless of `rename-command`.
+///
+/// # Panics
+/// If there is no such command. Assign the result to a constant, so that this fails the build.
+pub(crate) const fn id_of(full_name: &str) -> CommandId {
+    let rows = &ROWS;
+    let mut number = 0;
+    while number < COUNT {
+        let spec = &rows[number].spec;
+        if same(full_name.as_bytes(), 0, full_name.len(), spec.full_name.as_bytes()) {
+            return spec.id;
+        }
+        number += 1;
+    }
+    panic!("no command has this name")
+}
+
+/// Returns the command with an ID that [`id_of`] has returned.
+pub(crate) fn get(id: CommandId) -> &'static Registered {
+    &ALL[id.index()]
+}
+
 /// All commands, without the subcommands.
 pub fn commands() -> impl Iterator<Item = &'static Registered> {
     all().filter(|command| !command.is_subcommand())
@@ -430,6 +452,9 @@ mod tests {
     fn properties_agree_with_flags_and_keys() {
         for command in all() {
             let name = command.full_name;
+            if command.has(Properties::REPLICATES_AS_MODULE) {
+                assert!(name.contains('.'), "{name}");
+            }
             if command.has(Properties::AUDITED) {
                 assert!(command.flags.contains(Flags::ADMIN), "{name}");
             }

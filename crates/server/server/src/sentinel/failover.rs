@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use aryavarth_acl::spec::CommandId;
 use aryavarth_acl::{Login, PasswordDigest};
 use aryavarth_connections::stats::Outcome;
 use aryavarth_connections::stats::event_log::Change;
@@ -88,7 +89,7 @@ async fn hand_over(node: &ClusterNode, member: &Member, from: NodeId) -> Result<
 }
 
 fn may_transfer(login: &Login) -> bool {
-    registry::all().filter(|command| command.full_name == "cluster|transfer").any(|command| {
-        login.last_seen().permits(command, &["cluster", "transfer"][..], Database::FIRST).is_ok()
-    })
+    const TRANSFER: CommandId = registry::id_of("cluster|transfer");
+    let command = registry::get(TRANSFER);
+    login.last_seen().permits(command, &["cluster", "transfer"][..], Database::FIRST).is_ok()
 }

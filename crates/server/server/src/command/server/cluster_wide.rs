@@ -1,7 +1,7 @@
 //! `CONFIG CLUSTER-SET CLUSTER-UNSET` and `ACL CLUSTER-SETUSER CLUSTER-DELUSER CLUSTER-UNSETUSER`:
 //! settings and users of all nodes. The reply is sent once the reachable nodes have applied the change.
 
-use aryavarth_acl::spec::{Properties, Special, arg};
+use aryavarth_acl::spec::{CommandId, Properties, Special, arg};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::{SetError, shared_name};
@@ -12,6 +12,10 @@ use crate::command::{Command, registry};
 use crate::run::ServerContext;
 
 const FLAGS: &str = "admin noscript stale no_multi";
+
+const CONFIG_SET: CommandId = registry::id_of("config|set");
+const ACL_SETUSER: CommandId = registry::id_of("acl|setuser");
+const ACL_DELUSER: CommandId = registry::id_of("acl|deluser");
 
 pub(super) const SET: Command = Command::new("config|cluster-set", set)
     .special(Special::ConfigSet)
@@ -25,7 +29,7 @@ pub(super) const SET: Command = Command::new("config|cluster-set", set)
 
 /// `CONFIG CLUSTER-SET parameter value [parameter value …]`
 fn set(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    require(cx, ["config", "set"])?;
+    require(cx, CONFIG_SET)?;
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
@@ -48,7 +52,7 @@ pub(super) const UNSET: Command = Command::new("config|cluster-unset", unset)
 
 /// `CONFIG CLUSTER-UNSET parameter [parameter …]`
 fn unset(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    require(cx, ["config", "set"])?;
+    require(cx, CONFIG_SET)?;
     let names: Result<Vec<&str>, SetError> = args.iter().skip(2).map(shared_name).collect();
     let names = names?;
     let author = Author::new(cx.session, cx.spec);
@@ -76,7 +80,7 @@ pub(super) fn set_user(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    require(cx, ["acl", "setuser"])?;
+    require(cx, ACL_SETUSER)?;
     let name = users::text(&args[2])?;
     let rules: Vec<Vec<u8>> = args.iter().skip(3).map(<[u8]>::to_vec).collect();
     let author = Author::new(cx.session, cx.spec);
@@ -96,7 +100,7 @@ pub(super) fn delete_users(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    require(cx, ["acl", "deluser"])?;
+    require(cx, ACL_DELUSER)?;
     let names = user_names(args)?;
     let author = Author::new(cx.session, cx.spec);
     cx.offload(reply, move |server, reply| {
@@ -122,7 +126,7 @@ fn unset_users(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    require(cx, ["acl", "setuser"])?;
+    require(cx, ACL_SETUSER)?;
     let names = user_names(args)?;
     let author = Author::new(cx.session, cx.spec);
     cx.offload(reply, move |server, reply| {
@@ -137,14 +141,12 @@ fn user_names(args: Args<'_>) -> Result<Vec<String>, CommandError> {
 
 /// Demands the permission for the local command, too. Otherwise rules that were written for Redis,
 /// such as `+@all -acl|setuser`, would allow more than they say.
-fn require(cx: &ServerContext<'_, '_>, local: [&str; 2]) -> CommandResult {
-    let user = cx.session.user();
-    let name = local.join("|");
-    // By its original name, which `rename-command` does not change.
-    match registry::all().find(|command| command.full_name == name) {
-        Some(command) if user.permits(command, &local[..], cx.session.database()).is_ok() => Ok(()),
-        _ => Err(CommandError::new(format!(
-            "NOPERM This command also needs the permission '{name}'"
-        ))),
+fn require(cx: &ServerContext<'_, '_>, local: CommandId) -> CommandResult {
+    let command = registry::get(local);
+    let name = command.full_name;
+    let words: Vec<&str> = name.split('|').collect();
+    if cx.session.user().permits(command, &words[..], cx.session.database()).is_ok() {
+        return Ok(());
     }
+    Err(CommandError::new(format!("NOPERM This command also needs the permission '{name}'")))
 }
