@@ -35,8 +35,41 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 pub(crate) const MALFORMED: CommandError =
     CommandError::text("ERR a node has sent a malformed part of a search");
 
+/// What a request reads from an index. The handler of each command chooses the operation, because
+/// `rename-command` can change the name that the client sends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IndexOperation {
+    Search,
+    Aggregate,
+    Info,
+    TagValues,
+    /// Lists the indexed keys, so that they can be deleted together with their index.
+    Keys,
+}
+
+impl IndexOperation {
+    /// Returns the word that identifies the operation in `FT._PART`.
+    fn encode(self) -> &'static str {
+        match self {
+            Self::Search => "FT.SEARCH",
+            Self::Aggregate => "FT.AGGREGATE",
+            Self::Info => "FT.INFO",
+            Self::TagValues => "FT.TAGVALS",
+            Self::Keys => "FT.DROPINDEX",
+        }
+    }
+
+    /// Parses the word that identifies an operation in `FT._PART`.
+    pub fn decode(word: &[u8]) -> Option<IndexOperation> {
+        [Self::Search, Self::Aggregate, Self::Info, Self::TagValues, Self::Keys]
+            .into_iter()
+            .find(|operation| word.eq_ignore_ascii_case(operation.encode().as_bytes()))
+    }
+}
+
 /// A command that reads an index.
 pub(crate) struct SearchRequest {
+    pub operation: IndexOperation,
     pub call: Call,
     pub definition: Arc<Definition>,
     /// The command, the name of the index, and the arguments.
@@ -46,6 +79,7 @@ pub(crate) struct SearchRequest {
 /// Runs `answer` on another thread.
 pub(crate) fn ask(
     cx: &mut ServerContext<'_, '_>,
+    operation: IndexOperation,
     (definition, args): (Arc<Definition>, Args<'_>),
     reply: &mut Reply<'_>,
     answer: impl FnOnce(&SearchRequest, &Arc<Server>, &mut Reply<'_>) -> CommandResult + Send + 'static,
@@ -57,6 +91,7 @@ pub(crate) fn ask(
     }
     let memory = cx.server().data.memory().hold(bytes);
     let search = SearchRequest {
+        operation,
         call: call_of(cx, &definition)?,
         definition,
         words: OwnedRequest::copy(args),
@@ -95,7 +130,11 @@ impl SearchRequest {
         server: &'q Server,
         defaults: Defaults,
     ) -> Result<(Request, Running<'q>), CommandError> {
-        let parse = if words.is(0, "FT.AGGREGATE") { Request::aggregate } else { Request::search };
+        let parse = if self.operation == IndexOperation::Aggregate {
+            Request::aggregate
+        } else {
+            Request::search
+        };
         // Its own timeout is known only after the parsing.
         let has_own = words.iter().any(|word| word.eq_ignore_ascii_case(b"TIMEOUT"));
         let running = self.call.begin(&server.data, if has_own { 0 } else { defaults.timeout })?;
@@ -117,7 +156,7 @@ impl SearchRequest {
         let host = &running.host();
         if server.data.is_sharded()
             && let words = OwnedRequest::of(words.iter().chain(options))
-            && let Some(replies) = ask_shards(server, &self.definition, words.args(), host)?
+            && let Some(replies) = ask_shards(server, self, words.args(), host)?
         {
             return contain("merge of results", || {
                 let parts = replies.into_iter().map(Found::decode).collect::<Option<_>>();
@@ -136,7 +175,7 @@ impl SearchRequest {
         running: &Running<'_>,
     ) -> Result<Vec<Vec<u8>>, CommandError> {
         let words = self.words.args();
-        let Some(replies) = ask_shards(server, &self.definition, words, &running.host())? else {
+        let Some(replies) = ask_shards(server, self, words, &running.host())? else {
             return self.own_names(server, running, words, Part::Whole);
         };
         let names = replies.iter().flat_map(Value::elements).filter_map(Value::bytes);
@@ -150,7 +189,8 @@ impl SearchRequest {
         words: Args<'_>,
         part: Part<'_>,
     ) -> Result<Vec<Vec<u8>>, CommandError> {
-        let Some(field) = words.get(2).filter(|_| words.is(0, "FT.TAGVALS")) else {
+        let Some(field) = words.get(2).filter(|_| self.operation == IndexOperation::TagValues)
+        else {
             return running.keys(&server.search, &self.definition, part);
         };
         running.read(&server.search, &self.definition, |index, host| index.tags(field, part, host))
@@ -176,14 +216,14 @@ impl Duty for DuringSearch<'_> {
 /// If a shard does not answer: a part of the results would look like all.
 pub(crate) fn ask_shards(
     server: &Arc<Server>,
-    definition: &Definition,
+    search: &SearchRequest,
     words: Args<'_>,
     host: &dyn Host,
 ) -> Result<Option<Vec<Value>>, CommandError> {
     let Some(leaders) = Leaders::of(server, DuringSearch(host)) else { return Ok(None) };
-    let entry = catalog::encode(&[catalog::Entry::Index(definition.to_entry())]);
+    let entry = catalog::encode(&[catalog::Entry::Index(search.definition.to_entry())]);
     let start = cmd("FT._PART").arg(entry).number(words.len() as u64);
-    let command = words.iter().fold(start, Command::arg);
+    let command = words.iter().skip(1).fold(start.arg(search.operation.encode()), Command::arg);
     let deadline = clock::monotonic() + LEADER_TIMEOUT;
     loop {
         let replies = leaders.ask_each_once(&command, Database::FIRST);

@@ -69,6 +69,27 @@ fn replaced_vectors_do_not_double_the_memory() {
 }
 
 #[test]
+fn renaming_a_search_command_does_not_change_its_reply() {
+    let setup = TestServer::new();
+    std::fs::create_dir(setup.store()).unwrap();
+    let renames = ["FT.SEARCH", "FT.AGGREGATE", "FT.TAGVALS"]
+        .map(|name| format!("--rename-command {name} hidden-{name}"));
+    let link = setup.path().join("redis-server");
+    let as_redis = format!(r#"ln -s "$0" {0}; exec {0} "$@""#, link.display());
+    let renamed = setup.start_after(&as_redis, &renames.each_ref().map(String::as_str));
+    let original = TestServer::new().start();
+    for server in [&renamed, &original] {
+        run(&mut server.client(), "FT.CREATE i SCHEMA color TAG");
+        run(&mut server.client(), "HSET apple color red");
+    }
+    for line in ["FT.SEARCH i *", "FT.AGGREGATE i * GROUPBY 1 @color", "FT.TAGVALS i color"] {
+        let expected = ask(&mut original.client(), line);
+        assert!(!expected.has_error(), "{line}: {expected:?}");
+        assert_eq!(ask(&mut renamed.client(), &format!("hidden-{line}")), expected, "{line}");
+    }
+}
+
+#[test]
 fn a_restart_uses_the_saved_graph() {
     let mut server = TestServer::new().start();
     let client = &mut server.client();

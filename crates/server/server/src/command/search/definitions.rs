@@ -20,7 +20,7 @@ use crate::run::{ServerContext, ServerHandler};
 use crate::scripting::functions::Origin;
 use crate::search::call::call_of;
 use crate::search::permission::{Permissions, check_access};
-use crate::search::request::{DuringSearch, SearchRequest};
+use crate::search::request::{DuringSearch, IndexOperation, SearchRequest};
 
 const SCAN: &str = "O(1); the index then reads all keys in the background";
 
@@ -241,7 +241,7 @@ fn remove_index(
     permissions.check_change(&definition)?;
     let call = call_of(cx, &definition)?;
     let words = OwnedRequest::of([&b"FT.DROPINDEX"[..], b""]);
-    let search = SearchRequest { call, definition, words };
+    let search = SearchRequest { operation: IndexOperation::Keys, call, definition, words };
     if cx.mode == Mode::Transaction {
         let keys = search.names(cx.server(), &search.begin(cx.server())?)?;
         cx.data().limits().check_all(keys.iter().map(|key| (&**key, 0)))?;

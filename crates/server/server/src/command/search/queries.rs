@@ -19,18 +19,18 @@ use aryavarth_types::integer::parse_i64;
 use super::{IfMissing, find};
 use crate::command::Command;
 use crate::run::{ServerContext, ServerHandler};
-use crate::search::request::{MALFORMED, SearchRequest, ask, ask_shards, defaults};
+use crate::search::request::{IndexOperation, MALFORMED, SearchRequest, ask, ask_shards, defaults};
 use crate::server::Server;
 
 const MATCHES: &str = "O(N) for N documents that match";
 
 pub(crate) const COMMANDS: &[Command] = &[
-    reading("ft.search", query, -3).docs(
+    reading("ft.search", search, -3).docs(
         "Finds documents by text, tags, numbers, places and vectors",
         "8.0.0",
         MATCHES,
     ),
-    reading("ft.aggregate", query, -3).docs(
+    reading("ft.aggregate", aggregate, -3).docs(
         "Groups, sorts and transforms the documents of a query",
         "8.0.0",
         MATCHES,
@@ -62,11 +62,29 @@ const fn reading(name: &'static str, run: ServerHandler, arity: i32) -> Command 
     Command::new(name, run).arity(arity).flags("readonly").about_all_keys()
 }
 
-/// `FT.SEARCH index query [option …]`, `FT.AGGREGATE index query [step …]`
-fn query(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+/// `FT.SEARCH index query [option …]`
+fn search(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    query(cx, IndexOperation::Search, args, reply)
+}
+
+/// `FT.AGGREGATE index query [step …]`
+fn aggregate(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    query(cx, IndexOperation::Aggregate, args, reply)
+}
+
+fn query(
+    cx: &mut ServerContext<'_, '_>,
+    operation: IndexOperation,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let definition = find(cx, &args[1], IfMissing::NoSuchIndex)?;
     let owner = cx.session.login().clone();
-    ask(cx, (definition, args), reply, |search, server, reply| {
+    ask(cx, operation, (definition, args), reply, |search, server, reply| {
         let words = search.words.args();
         let (request, running) = search.parse(words, server, defaults(server))?;
         let found = match search.find(server, (words, &request), &running) {
@@ -117,7 +135,7 @@ fn cursor(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
 /// `FT.INFO index`
 fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let definition = find(cx, &args[1], IfMissing::NotFound)?;
-    ask(cx, (definition, args), reply, |search, server, reply| {
+    ask(cx, IndexOperation::Info, (definition, args), reply, |search, server, reply| {
         let Definition { name, schema, .. } = &*search.definition;
         match describe(search, server, reply) {
             // An operator needs the description most when an index of this node or another lacks memory.
@@ -140,7 +158,7 @@ fn describe(search: &SearchRequest, server: &Arc<Server>, reply: &mut Reply<'_>)
         }),
         _ => Err(MALFORMED),
     };
-    let parts = ask_shards(server, definition, words.args(), &running.host())?;
+    let parts = ask_shards(server, search, words.args(), &running.host())?;
     let counts = parts.map(|parts| parts.iter().try_fold(Counts::default(), add)).transpose()?;
     let info = running.read(&server.search, definition, |index, _| {
         let counts = counts.map_or_else(|| index.counts(Part::Whole), Ok)?;
@@ -153,7 +171,7 @@ fn describe(search: &SearchRequest, server: &Arc<Server>, reply: &mut Reply<'_>)
 /// `FT.TAGVALS index field`
 fn tags(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let definition = find(cx, &args[1], IfMissing::NoSuchIndex)?;
-    ask(cx, (definition, args), reply, |search, server, reply| {
+    ask(cx, IndexOperation::TagValues, (definition, args), reply, |search, server, reply| {
         let running = search.begin(server)?;
         let tags = search.names(server, &running)?;
         reply.set(tags.len());
@@ -165,7 +183,7 @@ fn tags(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 /// `FT.MGET index key …`
 fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let definition = find(cx, &args[1], IfMissing::NoSuchIndex)?;
-    ask(cx, (definition, args), reply, |search, server, reply| {
+    ask(cx, IndexOperation::Search, (definition, args), reply, |search, server, reply| {
         let keys = search.words.args().from(2);
         let count = keys.len().to_string();
         let start =
@@ -196,12 +214,13 @@ fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     let entries = catalog::decode(&args[1]).map_err(|_| MALFORMED)?;
     let [catalog::Entry::Index(entry)] = &entries[..] else { return Err(MALFORMED) };
     let definition = Arc::new(Definition::of_entry(entry).map_err(command_error)?);
-    ask(cx, (definition, args.from(3)), reply, move |search, server, reply| {
+    let operation = IndexOperation::decode(&args[3]).ok_or(MALFORMED)?;
+    ask(cx, operation, (definition, args.from(3)), reply, move |search, server, reply| {
         let (words, shards) = search.words.args().split_at(count);
         let indexer = &server.search;
         let definition = &search.definition;
         answer_for(&server.data, shards, |part, queues| {
-            if words.is(0, "FT.SEARCH") || words.is(0, "FT.AGGREGATE") {
+            if matches!(operation, IndexOperation::Search | IndexOperation::Aggregate) {
                 // The settings of the node that asks are among the words.
                 let (request, running) = search.parse(words, server, Defaults::UNLIMITED)?;
                 let found = running
@@ -211,7 +230,7 @@ fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
                 return Ok(());
             }
             let running = search.begin(server)?.of_shards(queues);
-            if words.is(0, "FT.INFO") {
+            if operation == IndexOperation::Info {
                 let counts = running.read(indexer, definition, |index, _| index.counts(part))?;
                 reply.array(2);
                 [counts.indexed, counts.failed].into_iter().for_each(|it| reply.integer(it as i64));
