@@ -97,12 +97,15 @@ impl Compactor {
     /// left to free, or until the request expires.
     pub fn await_room(&self, claim: Claim, bytes: u64) {
         let reserve = &self.segments.reserve;
+        let deadline = self.segments.disk.monotonic() + REQUEST_TIMEOUT;
+        // The number of polls is limited as well, because the clock of a simulated disk may stand still.
         for _ in 0..REQUEST_TIMEOUT.as_millis() / ROOM_POLL_INTERVAL.as_millis() {
             reserve.divide(self.segments.shares(0));
             // A running compaction holds space for its copies even if there is little garbage.
             let may_free = reserve.is_worth_compacting() || self.maintenance.try_lock().is_none();
             let is_needed = reserve.current_room().needs_compaction(claim, bytes);
-            if !may_free || !is_needed || self.signals.is_stopping() {
+            let has_expired = self.segments.disk.monotonic() >= deadline;
+            if !may_free || !is_needed || has_expired || self.signals.is_stopping() {
                 return;
             }
             if reserve.fullness() != Fullness::Backlogged {
