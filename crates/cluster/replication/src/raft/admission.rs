@@ -15,7 +15,6 @@
 //! then stops the replica, which reports the full disk to the operator.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use aryavarth::{Claim, WriteBatch};
@@ -28,6 +27,11 @@ use crate::store::NodeStore;
 
 /// Maximum time for which a follower refuses entries while it waits for compaction.
 const MAX_DEFERRAL: Duration = Duration::from_secs(10);
+/// A leader that has waited this long for room without success does not wait again for the same time.
+const FUTILE_WAIT: Duration = Duration::from_millis(500);
+/// Total size of pending entries, in bytes, that even the smallest reserve can hold. Up to this size,
+/// the [`Fullness`](aryavarth::Fullness) of the disks decides which claims are accepted.
+pub(crate) const SMALL_ENTRIES: u64 = 32 << 10;
 /// Approximate size of a record's header, deadline and padding, in bytes.
 const RECORD_OVERHEAD: u64 = 40;
 /// Approximate size of the record that begins an entry, in bytes.
@@ -40,40 +44,91 @@ pub(crate) fn stored_size(batch: &WriteBatch) -> u64 {
     ENTRY_OVERHEAD + batch.bytes() + batch.len() as u64 * RECORD_OVERHEAD
 }
 
+/// Returns the room that a leader requires in addition to `bytes` of entries. It allows for errors in
+/// the estimated room of the followers, and for small entries that are proposed next.
+pub(crate) fn margin(bytes: u64) -> u64 {
+    bytes / 4
+}
+
 /// Total size of the entries that the replicas of a node have admitted, and that measurements of
 /// their shared disk may not include yet.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PendingBytes(Arc<AtomicU64>);
+pub(crate) struct PendingBytes(Arc<Mutex<Totals>>);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Totals {
+    all: u64,
+    /// The part of `all` that belongs to proposals above [`SMALL_ENTRIES`].
+    large: u64,
+}
 
 /// Disk space that is set aside for entries until they are stored. Dropping this releases it.
 #[derive(Debug)]
 pub struct SpaceReservation {
     pending: PendingBytes,
     bytes: u64,
+    large: u64,
 }
 
 impl Drop for SpaceReservation {
     fn drop(&mut self) {
-        self.pending.0.fetch_sub(self.bytes, Ordering::Relaxed);
+        let mut totals = self.pending.0.lock();
+        totals.all -= self.bytes;
+        totals.large -= self.large;
     }
 }
 
 /// The state with which one replica admits entries.
 pub(crate) struct Admission {
     pending: PendingBytes,
-    /// When this follower began to refuse entries for lack of room.
-    deferring_since: Mutex<Option<Moment>>,
+    /// The first and the latest time at which this follower deferred entries in the current shortage.
+    deferrals: Mutex<Option<(Moment, Moment)>>,
+    /// Until when this leader refuses batches that do not fit, instead of waiting for room.
+    no_wait_until: Mutex<Option<Moment>>,
 }
 
 impl Admission {
     pub fn new(pending: &PendingBytes) -> Admission {
-        Admission { pending: pending.clone(), deferring_since: Mutex::new(None) }
+        Admission {
+            pending: pending.clone(),
+            deferrals: Mutex::new(None),
+            no_wait_until: Mutex::new(None),
+        }
     }
 
-    /// Reserves `bytes`, and also returns the total of all reservations on this node.
-    pub fn reserve(&self, bytes: u64) -> (SpaceReservation, u64) {
-        let total = self.pending.0.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        (SpaceReservation { pending: self.pending.clone(), bytes }, total)
+    fn reserve(&self, bytes: u64, large: u64) -> (SpaceReservation, Totals) {
+        let mut totals = self.pending.0.lock();
+        totals.all += bytes;
+        totals.large += large;
+        (SpaceReservation { pending: self.pending.clone(), bytes, large }, *totals)
+    }
+
+    /// Reserves `bytes` for a proposal, and also returns how many pending bytes the disks must have
+    /// room for.
+    ///
+    /// A pending entry may already be on some disks, where it then counts twice. So that this does not
+    /// refuse small writes, they ignore large proposals while they fit into the [`margin`] of those.
+    pub fn reserve_proposal(&self, bytes: u64) -> (SpaceReservation, u64) {
+        let is_large = bytes > SMALL_ENTRIES;
+        let (reservation, totals) = self.reserve(bytes, if is_large { bytes } else { 0 });
+        let others = totals.all - totals.large;
+        let fits_margin = !is_large && others <= margin(totals.large);
+        (reservation, if fits_margin { others } else { totals.all })
+    }
+
+    /// Blocks while compaction makes room for a proposal, and returns whether it fits. The caller may
+    /// retry a refused batch in a smaller form, and two long waits in a row would count as a stall.
+    pub fn await_room(&self, store: &dyn NodeStore, claim: Claim, bytes: u64) -> bool {
+        let began = Moment::now();
+        if self.no_wait_until.lock().is_some_and(|until| began < until) {
+            return false;
+        }
+        let fits = store.await_room(claim, bytes);
+        let ended = Moment::now();
+        if !fits && ended >= began + FUTILE_WAIT {
+            *self.no_wait_until.lock() = Some(ended + FUTILE_WAIT);
+        }
+        fits
     }
 
     /// Reserves space for entries from a leader, or returns `None` if the follower must refuse them.
@@ -86,18 +141,54 @@ impl Admission {
             Payload::Data(batch) => stored_size(batch),
             Payload::NoOp | Payload::Members(_) => 0,
         };
-        let (reservation, total) = self.reserve(entries.iter().map(size).sum());
+        let (reservation, totals) = self.reserve(entries.iter().map(size).sum(), 0);
         if reservation.bytes == 0 {
             return Some(reservation);
         }
-        let needed = total + SEGMENT_OVERHEAD;
+        let needed = totals.all + SEGMENT_OVERHEAD;
         if needed <= store.room().now(Claim::Remove) {
-            *self.deferring_since.lock() = None;
+            *self.deferrals.lock() = None;
             return Some(reservation);
         }
         store.request_room(Claim::Remove, needed);
-        let now = Moment::now();
-        let since = *self.deferring_since.lock().get_or_insert(now);
-        (now >= since + MAX_DEFERRAL).then_some(reservation)
+        (!self.defers_at(Moment::now())).then_some(reservation)
+    }
+
+    /// Records that entries do not fit, and returns whether they may still be deferred. A leader
+    /// resends deferred entries promptly, so a long pause means that the earlier shortage has ended.
+    fn defers_at(&self, now: Moment) -> bool {
+        let mut deferrals = self.deferrals.lock();
+        let ongoing = deferrals.filter(|(_, latest)| now < *latest + MAX_DEFERRAL / 2);
+        let first = ongoing.map_or(now, |(first, _)| first);
+        *deferrals = (now < first + MAX_DEFERRAL).then_some((first, now));
+        deferrals.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_proposals_ignore_a_large_one_until_they_exceed_its_margin() {
+        let admission = Admission::new(&PendingBytes::default());
+        let large = admission.reserve_proposal(100_000);
+        let small = admission.reserve_proposal(20_000);
+        assert_eq!((large.1, small.1), (100_000, 20_000));
+        assert_eq!(admission.reserve_proposal(10_000).1, 130_000);
+        assert_eq!(admission.reserve_proposal(100_000).1, 220_000);
+        drop((large, small));
+        assert_eq!(admission.reserve_proposal(1).1, 1);
+    }
+
+    #[test]
+    fn each_shortage_gets_the_full_time_for_compaction() {
+        let admission = Admission::new(&PendingBytes::default());
+        let start = Moment::now();
+        let defers = |second| admission.defers_at(start + Duration::from_secs(second));
+        assert!(defers(0));
+        assert!((60..70).all(defers));
+        assert!(!defers(70));
+        assert!(defers(71));
     }
 }

@@ -334,6 +334,10 @@ fn read_without_acknowledging(client: &mut Client) {
 fn write_more_than_fits(client: &mut Client) {
     assert!(!client.stores(&[format!("SET large {}", "x".repeat(4 << 20))]));
     assert_eq!(client.number("EXISTS large"), 0);
+    // Each of these values fits on the empty disk, but all of them together do not.
+    let value = "x".repeat(900_000);
+    assert!(!(0..4).all(|key| client.stores(&[format!("SET {key} {value}")])));
+    client.run("DEL 0 1 2 3");
     client.await_space();
 }
 

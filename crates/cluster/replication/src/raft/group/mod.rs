@@ -27,7 +27,7 @@ use tokio::sync::watch;
 
 use crate::entry_log::{EntryId, EntryIndex, ShardId};
 use crate::error::Result;
-use crate::raft::admission::{SpaceReservation, stored_size};
+use crate::raft::admission::{SMALL_ENTRIES, SpaceReservation, margin, stored_size};
 use crate::raft::applier;
 use crate::raft::apply_gate::RecordsLock;
 use crate::raft::disk_space::DiskReport;
@@ -44,9 +44,6 @@ pub use self::reads::ReadPolicy;
 
 /// How long a purge may wait for the disk.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Total size of pending entries, in bytes, that even the smallest reserve can hold. Up to this size,
-/// the [`Fullness`] of the disks decides which claims are accepted.
-const SMALL_ENTRIES: u64 = 32 << 10;
 
 /// A shard's group on this node. Cheap to clone.
 #[derive(Clone)]
@@ -142,7 +139,7 @@ impl Group {
         fullness: Fullness,
     ) -> Option<SpaceReservation> {
         let claim = batch.claim();
-        let (reservation, total) = self.0.admission.reserve(stored_size(batch));
+        let (reservation, total) = self.0.admission.reserve_proposal(stored_size(batch));
         let is_small = total <= SMALL_ENTRIES;
         let own_claim = match claim {
             Claim::Growth if fullness >= Fullness::Tight => return None,
@@ -151,14 +148,13 @@ impl Group {
             _ if is_small || fullness < Fullness::Tight => Claim::Remove,
             claim => claim,
         };
-        // The margin is for the followers, whose room is only an estimate.
-        let needed = total + total / 4;
+        let needed = total + margin(total);
         let store = &*self.0.store;
         if !is_small && !self.majority_has_room(claim, needed) {
             return None;
         }
         let fits = needed <= store.room().now(own_claim)
-            || in_place(|| store.await_room(own_claim, needed));
+            || in_place(|| self.0.admission.await_room(store, own_claim, needed));
         fits.then_some(reservation)
     }
 
