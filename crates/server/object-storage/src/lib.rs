@@ -38,14 +38,15 @@ pub struct ObjectStorage {
     backend: Backend,
     /// `None` only while it is dropped.
     runtime: Option<Runtime>,
-    is_cancelled: Box<dyn Fn() -> bool + Send + Sync>,
+    is_cancelled: Box<dyn Fn(Duration) -> bool + Send + Sync>,
 }
 
 impl ObjectStorage {
-    /// Sends no request yet. Requests fail once `is_cancelled` returns true.
+    /// Sends no request yet. A request fails once `is_cancelled` returns true for the time that it
+    /// has waited so far.
     pub fn open(
         url: &str,
-        is_cancelled: impl Fn() -> bool + Send + Sync + 'static,
+        is_cancelled: impl Fn(Duration) -> bool + Send + Sync + 'static,
     ) -> Result<ObjectStorage> {
         let url = parse(url)?;
         check_options(&url, variables())?;
@@ -101,7 +102,8 @@ impl ObjectStorage {
     fn wait<T>(&self, request: impl Future<Output = Result<T>>) -> Result<T> {
         self.runtime.as_ref().expect("it is not dropped").block_on(async {
             let mut request = pin!(request);
-            while !(self.is_cancelled)() {
+            let began = tokio::time::Instant::now();
+            while !(self.is_cancelled)(began.elapsed()) {
                 if let Ok(result) = tokio::time::timeout(TICK, &mut request).await {
                     return result;
                 }
@@ -297,7 +299,7 @@ mod tests {
             "hunter2://bucket",
             "file://hunter2/a",
         ] {
-            let error = ObjectStorage::open(url, || false).err().expect(url).to_string();
+            let error = ObjectStorage::open(url, |_| false).err().expect(url).to_string();
             assert!(!error.contains("hunter2"), "{error}");
         }
     }
@@ -321,7 +323,7 @@ mod tests {
     fn a_directory_stores_objects() {
         let directory = tempfile::tempdir().unwrap();
         let storage =
-            ObjectStorage::open(&format!("file://{}", directory.path().display()), || false)
+            ObjectStorage::open(&format!("file://{}", directory.path().display()), |_| false)
                 .unwrap();
         for name in ["shard-1/a", "shard-12/b"] {
             storage.put(name, name.into()).unwrap();

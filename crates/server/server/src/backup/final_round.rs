@@ -2,7 +2,8 @@
 //!
 //! An operator may discard the volume after a clean shutdown, so success must mean that every
 //! acknowledged write can be restored. That requires a full backup, followed by a log without a gap
-//! that ends after the last reply to a client. [`GRACE`](super::GRACE) limits the time for both.
+//! that ends after the last reply to a client. [`GRACE`](super::GRACE) limits each request, but
+//! not the total time, so a backup that makes progress is never cut off.
 
 use std::time::Duration;
 
@@ -23,6 +24,9 @@ const ONLY_IF_MISSING: Schedule = Schedule { every: FOREVER, keep: FOREVER };
 
 /// Uploads the remaining changes, and a full backup if they could not be restored without one.
 pub(super) fn run(destination: &Destination, server: &Server, mut logs: Logs) -> Result<()> {
+    if server.loading.is_active() {
+        return Err(Error::Server("the replacement of the data is incomplete".to_owned()));
+    }
     let mut progress = ship(destination, server, &mut logs)?;
     if progress.check_at.is_none() {
         // The round has only begun a new history.

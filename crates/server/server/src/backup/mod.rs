@@ -15,7 +15,7 @@ pub(crate) mod shard_dump;
 mod shipping;
 pub(crate) mod state;
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(crate) const SETTINGS_OF_DATA: [&str; 3] =
     ["databases", "max-key-length", "script-memory-limit"];
 /// Interval at which the threads look for new work.
 const TICK: Duration = Duration::from_millis(100);
-/// How long requests may delay a graceful shutdown.
+/// How long the background threads, and then each request of the final round, may delay a shutdown.
 const GRACE: Duration = Duration::from_secs(5);
 /// Maximum time between two checks of a shard's full backups, in milliseconds.
 const CHECK_INTERVAL: u64 = 3_600_000;
@@ -43,6 +43,7 @@ const CHECK_INTERVAL: u64 = 3_600_000;
 pub(crate) struct Destination {
     archive: Archive,
     server: Arc<OnceLock<Weak<Server>>>,
+    is_final_round: Arc<AtomicBool>,
     /// Time between two parts of a log.
     interval: Duration,
     schedule: Schedule,
@@ -55,7 +56,12 @@ impl Destination {
         let server = Arc::<OnceLock<Weak<Server>>>::default();
         let known = Arc::clone(&server);
         let ending_since = OnceLock::new();
-        let is_cancelled = move || {
+        let is_final_round = Arc::new(AtomicBool::new(false));
+        let is_final = Arc::clone(&is_final_round);
+        let is_cancelled = move |waited: Duration| {
+            if is_final.load(Ordering::Relaxed) {
+                return waited >= GRACE;
+            }
             known
                 .get()
                 .and_then(Weak::upgrade)
@@ -65,6 +71,7 @@ impl Destination {
         Ok(Some(Destination {
             archive: Archive::new(ObjectStorage::open(url, is_cancelled)?),
             server,
+            is_final_round,
             interval: config.backup_lag.0 / 3,
             schedule: Schedule { every: config.backup_every.0, keep: config.backup_keep.0 },
         }))
@@ -116,10 +123,12 @@ impl Threads {
     pub fn finish(self, server: &Server) -> Result<()> {
         self.fulls.join().expect("the thread does not panic");
         let logs = self.logs.join().expect("the thread does not panic");
-        // In a cluster, the next leaders continue. Partly loaded data must not become a backup.
-        if server.cluster.is_some() || server.loading.is_active() {
+        // In a cluster, the next leaders continue. During the first load, no write was acknowledged.
+        let is_first_load = server.loading.is_active() && !server.loading.is_replacing();
+        if server.cluster.is_some() || is_first_load {
             return Ok(());
         }
+        self.destination.is_final_round.store(true, Ordering::Relaxed);
         final_round::run(&self.destination, server, logs)
             .inspect_err(|error| tracing::error!(%error, "final backup failed"))
     }

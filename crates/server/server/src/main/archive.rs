@@ -24,7 +24,7 @@ pub fn main() -> ExitCode {
     end_process_on_panic(Exit::Panicked.code().into());
     let ended = match &aryavarth_diagnostics::arguments::given()[2..] {
         [task, url] if task == "storage" => {
-            let storage = ObjectStorage::open(&url.to_string_lossy(), || false);
+            let storage = ObjectStorage::open(&url.to_string_lossy(), |_| false);
             serve(&storage, io::stdin().lock(), io::stdout().lock()).map(|()| Exit::Done)
         }
         words => {
@@ -61,7 +61,7 @@ fn run_restore(words: &[OsString]) -> Result<Value> {
 
 fn open(source: &OsStr) -> Result<Archive> {
     Ok(match source.to_str().filter(|text| is_url(text)) {
-        Some(url) => Archive::new(ObjectStorage::open(url, || false)?),
+        Some(url) => Archive::new(ObjectStorage::open(url, |_| false)?),
         None => Archive::new(Directory(source.into())),
     })
 }

@@ -334,6 +334,19 @@ fn a_graceful_shutdown_writes_the_last_changes() {
 }
 
 #[test]
+fn a_shutdown_during_an_uncommitted_replacement_backs_up_the_old_data() {
+    let bucket = Bucket::new();
+    let site = TestCluster::plan(1, None);
+    let mut server = site.start_single(0, &["--backup-to", bucket.url, "--backup-lag", "30m"]);
+    eventually("no full backup", || bucket.path("shard-1/full").exists());
+    let mut client = connect(&site, 0);
+    expect(&mut client, &[("SET a 1", "OK")]);
+    assert!(!client.ask(&["REPLACEDATA", "BEGIN"]).unwrap().has_error());
+    assert_eq!(server.terminate().unwrap().code(), Some(0));
+    bucket.inspect(&[], |it| expect(it, &[("GET a", "1")]));
+}
+
+#[test]
 fn a_shutdown_fails_if_the_last_changes_cannot_be_backed_up() {
     let bucket = Bucket::new();
     let site = TestCluster::plan(1, None);
