@@ -381,6 +381,24 @@ fn an_offline_write_marks_the_files_for_a_redis_as_outdated() {
 }
 
 #[test]
+fn a_possible_backup_is_kept_and_saved_again_after_an_offline_write() {
+    let place = Place::new();
+    let (server, mut client, _) = serve_with(&place, &[]);
+    assert!(!run(&mut client, "SAVE").has_error());
+    assert_eq!(server.terminate(), Some(0));
+    let backup = fs::read(place.path("store/dump.rdb")).unwrap();
+    let list = place.path("store/segments/known-files");
+    let entries = fs::read_to_string(&list).unwrap();
+    fs::write(list, entries.replace(r#""written""#, r#""sent","may_be_backup":true"#)).unwrap();
+
+    place.run(&["set", "a", "1"]).success();
+    assert!(place.path("store/dump.rdb.outdated").exists());
+    assert_eq!(serve_with(&place, &[]).0.terminate(), Some(0));
+    assert_ne!(fs::read(place.path("store/dump.rdb")).unwrap(), backup);
+    assert_eq!(fs::read(place.path("store/dump.rdb.outdated.1")).unwrap(), backup);
+}
+
+#[test]
 fn each_way_out_keeps_everything() {
     check_all_ways(&[Size::Small, Size::Large]);
 }

@@ -66,20 +66,38 @@ pub fn mark_files_outdated(directory: &Path) -> io::Result<Vec<PathBuf>> {
         }
     }
     if !marked.is_empty() {
-        // Otherwise the next start would assume that the operator has removed the RDB file.
         known.forget_missing();
-        known.write()?;
+        match known.write() {
+            // Removing keys must work on a full volume. The next start recognises the renamed file.
+            Err(error)
+                if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {}
+            written => written?,
+        }
     }
     Ok(marked)
 }
 
-/// Renames an RDB file without replacing another one, and returns its new path. A file that
-/// `must_be_kept` gets a numbered name, because the next save removes the one without a number.
+/// Gives an RDB file the outdated name, from which a start learns why the file is missing, and returns
+/// that path. The next save removes it, so a file that `must_be_kept` also gets a numbered name. An
+/// earlier outdated file is moved to a numbered name.
 fn set_aside(file: &Path, must_be_kept: bool) -> io::Result<PathBuf> {
-    let usual = outdated_path_of(file);
-    let numbered = (1..u64::MAX).map(|number| usual.with_extension(format!("outdated.{number}")));
-    let mut paths = (!must_be_kept).then(|| usual.clone()).into_iter().chain(numbered);
-    let target = paths.find(|path| !path.exists()).expect("a directory has fewer names");
+    let target = outdated_path_of(file);
+    let unused_path = || {
+        let mut paths =
+            (1..u64::MAX).map(|number| target.with_extension(format!("outdated.{number}")));
+        paths.find(|path| !path.exists()).expect("a directory has fewer names")
+    };
+    if target.exists() {
+        fs::rename(&target, unused_path())?;
+    }
+    if must_be_kept {
+        let kept = unused_path();
+        // Some file systems have no hard links.
+        if fs::hard_link(file, &kept).is_err() {
+            let copied = fs::copy(file, &kept).and_then(|_| File::open(&kept)?.sync_all());
+            copied.inspect_err(|_| _ = fs::remove_file(&kept))?;
+        }
+    }
     fs::rename(file, &target)?;
     sync_parent(&target)?;
     Ok(target)
