@@ -314,15 +314,19 @@ fn trim_at_once(client: &mut Client) {
 /// Pending entries are live data, so reading without acknowledging must stop before it has taken the
 /// space for removes.
 fn read_without_acknowledging(client: &mut Client) {
+    // Updates may also use the free space that a leader leaves, and whatever the reserve holds beyond
+    // its shares. On a small volume, that can be enough for all pending entries of one group.
+    let groups = ["group", "second", "third", "fourth"];
+    for group in &groups[1..] {
+        let create = [format!("XGROUP CREATE key {group} 0 MKSTREAM")];
+        eventually("the group is created", || client.stores(&create));
+    }
     fill_stream(client);
-    let value = "x".repeat(2000);
-    let mut fillers = 0..;
     let mut reads = 0;
-    while client.stores(&[READ.to_owned()]) {
+    while client.stores(&[READ.replace("group", groups[reads % groups.len()])]) {
         reads += 1;
-        // Compaction may free more space after the stream was filled.
-        while client.stores(&[format!("SET more:{} {value}", fillers.next().unwrap())]) {}
-        assert!(reads * 50 <= client.number("XLEN key"), "the whole stream is pending");
+        let pending = (reads / groups.len() * 50) as i64;
+        assert!(pending <= client.number("XLEN key"), "the whole stream is pending");
     }
     assert!(reads > 5, "only {reads} reads");
     assert_eq!(client.number("XACK key group 1 2"), 2);
