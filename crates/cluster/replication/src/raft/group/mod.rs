@@ -148,6 +148,10 @@ impl Group {
             _ if is_small || fullness < Fullness::Tight => Claim::Remove,
             claim => claim,
         };
+        // While compaction copies records, the room is briefly smaller. An append then waits for it.
+        if is_small && fullness != Fullness::Exhausted {
+            return Some(reservation);
+        }
         let needed = total + margin(total);
         let store = &*self.0.store;
         if !is_small && !self.majority_has_room(claim, needed) {
