@@ -54,13 +54,20 @@ impl Client {
 
     /// Sends the commands that `add` returns for 1, 2, … until the disk stays full. After a refusal,
     /// compaction may still free some space.
-    fn fill(&mut self, add: impl Fn(usize) -> String) {
+    ///
+    /// Refusals do not count until more than `least` commands have succeeded, because the collection
+    /// of an earlier step may still occupy the disk while it is removed in the background.
+    fn fill(&mut self, least: usize, add: impl Fn(usize) -> String) {
+        let mut numbers = 1_usize..;
+        let mut stores_next =
+            || self.stores(&numbers.by_ref().take(20).map(&add).collect::<Vec<_>>());
+        for _ in 0..=least / 20 {
+            eventually("the disk has space", &mut stores_next);
+        }
         let mut refusals = 0;
-        for first in (1..).step_by(20) {
-            if self.stores(&(first..first + 20).map(&add).collect::<Vec<_>>()) {
+        while refusals < 5 {
+            if stores_next() {
                 refusals = 0;
-            } else if refusals == 4 {
-                return;
             } else {
                 refusals += 1;
                 std::thread::sleep(Duration::from_millis(150));
@@ -217,7 +224,7 @@ fn try_all_commands(client: &mut Client) {
     client.run(&format!("SET long {} EX 10000", "x".repeat(150_000)));
     client.0.call(&[b"FUNCTION", b"LOAD", LIBRARY.as_bytes()]);
     let value = "x".repeat(2000);
-    client.fill(|number| format!("SET filler:{number} {value}"));
+    client.fill(0, |number| format!("SET filler:{number} {value}"));
     try_scripts(client);
     // This copies a value that is larger than the share of the reserve for updates.
     client.run("GETEX long PERSIST");
@@ -256,7 +263,7 @@ fn drain_collections(client: &mut Client) {
         ("SADD key {n}{v}", "SCARD key", "SPOP key 20"),
         ("ZADD key {n} {n}{v}", "ZCARD key", "ZPOPMIN key 20"),
     ] {
-        client.fill(|number| add.replace("{n}", &number.to_string()).replace("{v}", &value));
+        client.fill(1000, |number| add.replace("{n}", &number.to_string()).replace("{v}", &value));
         assert!(client.number(length) > 1000, "{add}");
         while client.number(length) > 0 {
             client
@@ -276,7 +283,7 @@ fn fill_stream(client: &mut Client) {
     let create = ["XGROUP CREATE key group 0 MKSTREAM".to_owned()];
     eventually("the stream is created", || client.stores(&create));
     let value = "x".repeat(200);
-    client.fill(|number| format!("XADD key {number} field {value}"));
+    client.fill(1000, |number| format!("XADD key {number} field {value}"));
     assert!(client.number("XLEN key") > 1000);
 }
 
@@ -304,7 +311,7 @@ fn trim_at_once(client: &mut Client) {
         ("RPUSH key {n}{v}", "LTRIM key -30 -1", "LLEN key", 30),
         ("ZADD key {n} {n}{v}", "ZREMRANGEBYRANK key 0 -21", "ZCARD key", 20),
     ] {
-        client.fill(|number| add.replace("{n}", &number.to_string()).replace("{v}", &value));
+        client.fill(1000, |number| add.replace("{n}", &number.to_string()).replace("{v}", &value));
         client.run(trim);
         assert_eq!(client.number(length), left, "{trim}");
         client.await_space();
@@ -329,7 +336,10 @@ fn read_without_acknowledging(client: &mut Client) {
         assert!(pending <= client.number("XLEN key"), "the whole stream is pending");
     }
     assert!(reads > 5, "only {reads} reads");
-    assert_eq!(client.number("XACK key group 1 2"), 2);
+    // The stream lacks the IDs whose `XADD` was refused.
+    let oldest = items(client.run("XRANGE key - + COUNT 2"));
+    let ids: Vec<_> = oldest.into_iter().map(|entry| text(&items(entry)[0])).collect();
+    assert_eq!(client.number(&format!("XACK key group {}", ids.join(" "))), 2);
     client.run("XTRIM key MAXLEN 0");
     client.await_space();
 }
@@ -462,7 +472,7 @@ fn a_replicated_server_refuses_or_splits_batches_that_exceed_its_disks() {
 fn a_full_replicated_server_is_drained_while_a_follower_is_down() {
     with_replicated_server(3, |client, cluster, leader| {
         let value = "x".repeat(200);
-        client.fill(|number| format!("SADD key {number}{value}"));
+        client.fill(1000, |number| format!("SADD key {number}{value}"));
         cluster.kill((leader + 1) % 3);
         while client.number("SCARD key") > 0 {
             client.run("SPOP key 20");
