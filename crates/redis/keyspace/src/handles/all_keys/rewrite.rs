@@ -162,8 +162,11 @@ impl Led {
 
 /// Maximum bytes that are written at once. On a nearly full disk, compaction must free space before the next ones.
 fn room(store: &KvStore) -> usize {
+    // Compaction moves the tombstones of a replicated entry as a whole. If the batches may fill the
+    // disk, each of them must therefore fit into the reserve, including the first ones.
+    let may_fill_disk = |free: u64| store.is_replicated() && free / 2 < store.stats().log_bytes;
     match store.space() {
-        Ok(space) if space.fullness > Fullness::Ample => {
+        Ok(space) if space.fullness > Fullness::Ample || may_fill_disk(space.free) => {
             usize::try_from(space.reserved / RESERVED_PART).unwrap_or(usize::MAX).max(MIN_BYTES)
         }
         // The tombstones of small keys can exceed even an ample amount of free space.
