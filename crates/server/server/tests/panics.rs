@@ -130,13 +130,26 @@ fn the_harness_sees_a_contained_panic_and_a_call_back_ends_the_process() {
 #[test]
 fn a_panic_in_the_code_of_the_store_is_never_contained() {
     let is_fatal = |name: &str| {
-        let place = file!().replace("server", name);
+        let place = file!().replace("server/server/tests/panics.rs", name);
+        let source = format!("{}/../../{name}", env!("CARGO_MANIFEST_DIR"));
+        assert!(std::path::Path::new(&source).is_file(), "{name} has moved: update `STORE`");
         let mut is_fatal = false;
         let _ = contain("test", || is_fatal = note_panic(&place).is_none());
         is_fatal
     };
-    assert!(["engine", "write-path", "raft", "replication", "cluster"].into_iter().all(is_fatal));
-    assert!(!is_fatal("values"));
+    let store = [
+        "engine/src/lib.rs",
+        "redis/write-path/src/lib.rs",
+        "cluster/raft/src/lib.rs",
+        "cluster/replication/src/lib.rs",
+        "cluster/node/src/lib.rs",
+        "base/src/blocking.rs",
+        "cluster/topology/src/backpressure.rs",
+        "cluster/topology/src/slot_owners.rs",
+        "server/server/src/cluster_adapters/raft_log.rs",
+    ];
+    assert!(store.into_iter().all(is_fatal));
+    assert!(!is_fatal("redis/types/src/lib.rs"));
 }
 
 #[test]
