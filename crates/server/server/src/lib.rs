@@ -61,5 +61,5 @@ pub use admin::{ask_addresses, ask_health};
 pub use command::rename_commands;
 pub use error::{Error, Result};
 pub use server::Server;
-pub use startup::{Running, start, start_node, start_node_on, start_on};
+pub use startup::{Running, serves_clients, start, start_node, start_node_on, start_on};
 pub use version::REDIS_VERSION;

@@ -264,6 +264,9 @@ fn watch_signals() -> io::Result<Arc<Started>> {
     let known = Arc::clone(&started);
     let asked = Mutex::new(None::<(Instant, u64)>);
     signals::watch(move |signal| {
+        if aryavarth_server::serves_clients() {
+            known.server.wait();
+        }
         let server = known.server.get().map(Weak::upgrade);
         let ends = signal != Signal::Reload;
         let aborted = server.iter().flatten().next().map(|server| server.aborted_shutdowns());

@@ -12,6 +12,7 @@ use std::io::IsTerminal;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
 use aryavarth::disk::{Disk, OsDisk};
@@ -171,6 +172,14 @@ impl Running {
             }
         }
     }
+}
+
+static SERVES_CLIENTS: AtomicBool = AtomicBool::new(false);
+
+/// Returns whether a single server in this process has begun to serve clients, which happens shortly
+/// before [`start_node`] returns. From then on, only a graceful shutdown saves and backs up its writes.
+pub fn serves_clients() -> bool {
+    SERVES_CLIENTS.load(Ordering::SeqCst)
 }
 
 /// Starts a server.
@@ -387,6 +396,7 @@ fn launch(
     // Not before the store is open: a refused client asks the next node, an accepted one waits.
     let sentinel = Sentinel::start(&server)?;
     hold_clients(server.cluster.as_deref(), &server.shared);
+    SERVES_CLIENTS.fetch_or(server.cluster.is_none(), Ordering::SeqCst);
     let handles = start_workers(&server, listeners)?;
     let committer = start_committer(&server)?;
     if let Some(node_builder) = node_builder {
