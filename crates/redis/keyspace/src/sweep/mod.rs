@@ -33,7 +33,7 @@ use aryavarth::{Claim, Entry, Fullness};
 use aryavarth_base::clock;
 use aryavarth_types::elements::{CollectionId, Part};
 use aryavarth_types::types::ValueType;
-use aryavarth_write_path::{QueueId, State};
+use aryavarth_write_path::{BatchError, QueueId, State};
 use parking_lot::MutexGuard;
 
 use self::deleted::{COLLECTIONS_AT_ONCE, Root};
@@ -75,7 +75,7 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
             let is_refusing = data.exceeds_limit() && is_full;
             let is_urgent = is_refusing && version != Some(data.last_version());
             let records = data.databases.elements().len();
-            let is_disk_full = data.store.fullness() >= Fullness::Tight;
+            let is_disk_full = lacks_disk_space(&data);
             let next = if is_disk_full { due_on_full_disk.min(due) } else { due };
             if clock::monotonic() < next && !is_urgent && records <= kept + kept / 2 {
                 continue;
@@ -102,6 +102,14 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
             due_on_full_disk = now + worked * PAUSE_FACTOR_ON_FULL_DISK;
         }
     })
+}
+
+/// Whether writes are being refused for lack of disk space. That can happen while this node's disk is
+/// not full, because a write is large or a follower has less room.
+fn lacks_disk_space(data: &Data) -> bool {
+    let queues = &data.write_queues;
+    let has_refused = |id: QueueId| queues.of(id).lock().trouble() == Some(BatchError::DiskFull);
+    data.store.fullness() >= Fullness::Tight || queues.in_use().into_iter().any(has_refused)
 }
 
 /// The time until the next sweep. The last one has removed elements in this number of batches, and
