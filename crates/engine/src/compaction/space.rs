@@ -93,6 +93,11 @@ impl Compactor {
         }
     }
 
+    /// Whether compaction, or other work that excludes it, is in progress.
+    pub fn is_running(&self) -> bool {
+        self.maintenance.try_lock().is_none()
+    }
+
     /// Blocks until the maintenance thread has made room for a write of `bytes`, until it has nothing
     /// left to free, or until the request expires.
     pub fn await_room(&self, claim: Claim, bytes: u64) {
@@ -102,7 +107,7 @@ impl Compactor {
         for _ in 0..REQUEST_TIMEOUT.as_millis() / ROOM_POLL_INTERVAL.as_millis() {
             reserve.divide(self.segments.shares(0));
             // A running compaction holds space for its copies even if there is little garbage.
-            let may_free = reserve.is_worth_compacting() || self.maintenance.try_lock().is_none();
+            let may_free = reserve.is_worth_compacting() || self.is_running();
             let is_needed = reserve.current_room().needs_compaction(claim, bytes);
             let has_expired = self.segments.disk.monotonic() >= deadline;
             if !may_free || !is_needed || has_expired || self.signals.is_stopping() {

@@ -267,7 +267,11 @@ impl KvStore {
         let core = self.core();
         let segments = &core.contents.segments;
         if core.options.maintenance == Maintenance::Background {
-            return segments.reserve.fullness();
+            return match segments.reserve.fullness() {
+                // The reserve may only be lent to compaction, so updates should wait instead of failing.
+                Fullness::Exhausted if core.compactor.is_running() => Fullness::Backlogged,
+                fullness => fullness,
+            };
         }
         // Without a maintenance thread, the reserve is restored here, and waiting frees nothing.
         if segments.reserve.is_short() {
