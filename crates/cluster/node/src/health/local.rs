@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
-use aryavarth::Fullness;
+use aryavarth::{Claim, Fullness};
 use aryavarth_replication::{Group, Node, Role, Watchdog};
 use aryavarth_topology::{META_GROUP, ShardId};
 use parking_lot::Mutex;
@@ -35,6 +36,8 @@ pub(crate) struct LocalHealth {
     /// Replicas that have not caught up yet since the start.
     pub(crate) behind: AtomicUsize,
     pub(crate) is_disk_full: AtomicBool,
+    /// Since when every report has found the disk full.
+    full_since: Mutex<Option<Instant>>,
     pub(crate) large_packets: Mutex<LargePackets>,
     /// Why the backup of the shards that this node leads is failing or stale.
     pub(crate) backup_problem: Mutex<Option<String>>,
@@ -60,6 +63,7 @@ impl LocalHealth {
             watchdog,
             behind: AtomicUsize::new(0),
             is_disk_full: AtomicBool::new(false),
+            full_since: Mutex::new(None),
             large_packets: Mutex::default(),
             backup_problem: Mutex::default(),
             elected_while_building: Mutex::default(),
@@ -94,7 +98,6 @@ impl LocalHealth {
 
     /// What this node reports about its own fitness.
     pub(crate) fn report(&self) -> Health {
-        let space = self.context.store.space();
         // An idle group has applied all its entries.
         let groups =
             if self.node.idle_period().is_some() { Vec::new() } else { self.node.groups() };
@@ -103,8 +106,7 @@ impl LocalHealth {
             leaving: self.lifetime.is_leaving(),
             clock_wrong: self.shared_clock.reading().is_wrong(),
             loses_large_packets: *self.large_packets.lock() != LargePackets::Arrive,
-            disk_full: space.is_ok_and(|space| space.fullness >= Fullness::Full)
-                && !self.leads_full_group(),
+            disk_full: self.stays_full() && !self.leads_full_group(),
             blocked: blocked
                 .map(|group| group.shard().0)
                 .chain(self.context.shards.odd())
@@ -132,6 +134,20 @@ impl LocalHealth {
     /// Replicas that have not caught up yet since the start.
     pub(crate) fn replicas_behind(&self) -> usize {
         self.behind.load(Ordering::Relaxed)
+    }
+
+    /// Whether the disk is full, and compaction is not about to change that. A leader that merely
+    /// compacts later than its followers should keep its leadership, and with it its clients.
+    fn stays_full(&self) -> bool {
+        /// Time after which the garbage is assumed to be impossible to free.
+        const MAX_COMPACTION_WAIT: Duration = Duration::from_secs(10);
+        let store = &self.context.store;
+        if !store.space().is_ok_and(|space| space.fullness >= Fullness::Full) {
+            *self.full_since.lock() = None;
+            return false;
+        }
+        let since = *self.full_since.lock().get_or_insert_with(Instant::now);
+        store.room().after_compaction(Claim::Growth) == 0 || since.elapsed() >= MAX_COMPACTION_WAIT
     }
 
     /// Whether this node leads a group whose other disks are full too. Such a leader does not report
