@@ -329,9 +329,13 @@ fn read_without_acknowledging(client: &mut Client) {
         eventually("the group is created", || client.stores(&create));
     }
     fill_stream(client);
+    let value = "x".repeat(2000);
+    let mut fillers = 0..;
     let mut reads = 0;
     while client.stores(&[READ.replace("group", groups[reads % groups.len()])]) {
         reads += 1;
+        // The removal of an earlier collection may free more space after the stream was filled.
+        while client.stores(&[format!("SET more:{} {value}", fillers.next().unwrap())]) {}
         let pending = (reads / groups.len() * 50) as i64;
         assert!(pending <= client.number("XLEN key"), "the whole stream is pending");
     }
@@ -341,6 +345,9 @@ fn read_without_acknowledging(client: &mut Client) {
     let ids: Vec<_> = oldest.into_iter().map(|entry| text(&items(entry)[0])).collect();
     assert_eq!(client.number(&format!("XACK key group {}", ids.join(" "))), 2);
     client.run("XTRIM key MAXLEN 0");
+    for filler in 0..fillers.start {
+        client.run(&format!("DEL more:{filler}"));
+    }
     client.await_space();
 }
 
