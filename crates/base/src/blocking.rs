@@ -2,8 +2,8 @@
 
 use tokio::runtime::RuntimeFlavor;
 
-/// Runs `work`, which takes long, on this thread. Other threads serve the other tasks meanwhile, such
-/// as those that send heartbeats. For work that must not be overtaken by later work of the same task.
+/// Runs slow `work` on the current thread while other tasks, such as heartbeats, move to other
+/// threads. Use this for work that must not be reordered with later work of the same task.
 pub fn in_place<T>(work: impl FnOnce() -> T) -> T {
     let runtime = tokio::runtime::Handle::try_current().map(|runtime| runtime.runtime_flavor());
     match runtime {

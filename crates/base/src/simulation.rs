@@ -16,8 +16,8 @@ pub fn seeded_random() -> Option<u64> {
     RANDOM_SOURCE.get().and_then(|source| source())
 }
 
-/// Defines a function for each planted bug, which says whether the bug is there. The crate needs the
-/// feature `simulation`.
+/// Defines one function per planted bug that returns whether the bug is enabled. The calling crate
+/// must declare a `simulation` feature.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! planted_bugs {

@@ -1,4 +1,12 @@
-//! Turns a panic in pure work on a client's input into an error. Any other panic ends the process.
+//! Turns a panic that occurs while computing on a client's input into an error. Any other panic
+//! terminates the process.
+//!
+//! A panic may leave shared state inconsistent, so exiting is normally the only safe response.
+//! However, a bug in a single command or query would then let one request take down the server.
+//! Work whose effects can be discarded therefore runs inside `contain`, which catches the panic.
+//! For example, if a command panics halfway through, its writes are rolled back and only its client
+//! receives an error. When such work calls back into the store, panics are fatal again for the
+//! duration of the call.
 //!
 //! ```text
 //!  request ─▶ contain ─▶ command, query, index, Lua ─▶ uncontained ─▶ store, write path, Raft
@@ -6,9 +14,9 @@
 //! ```
 //!
 //! # Invariants
-//! - Contained work changes only what its caller discards or undoes after an error.
-//! - It reads records and changes the write path only through [`uncontained`].
-//! - A panic in the code of the store is never contained, whatever has called it.
+//! - Contained work modifies only state that its caller discards or rolls back after an error.
+//! - Contained work reads records and modifies the write path only through [`uncontained`].
+//! - A panic in the store's own code is never contained, regardless of the caller.
 
 #[cfg(feature = "simulation")]
 mod planted;
@@ -21,7 +29,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 pub use self::reports::{Report, count};
 
-/// Contained work has panicked. The log has the place.
+/// The error returned when contained work panics. The source location of the panic is in the server
+/// log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("ERR internal error: the request met a bug, and was undone; see the server's log")]
 pub struct Panicked;
@@ -40,14 +49,14 @@ const STORE: &[&str] = &[
     "crates/server/server/src/cluster_adapters/",
 ];
 
-/// What a panic on this thread means.
+/// Determines how a panic on the current thread is handled.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Fatal,
     Contained,
-    /// The contained work has panicked already. A library may have caught that panic.
+    /// The contained work has already panicked, although a library may have caught the panic.
     Failed,
-    /// The same, and the log has skipped the panic.
+    /// The contained work has already panicked, and rate limiting kept the panic out of the log.
     FailedSilently,
 }
 
@@ -55,17 +64,17 @@ thread_local! {
     static STATE: Cell<State> = const { Cell::new(State::Fatal) };
 }
 
-/// Sets the state of this thread, and returns the earlier one. Unlike `replace`, `try_with` is inlined
-/// without link-time optimisation.
+/// Sets this thread's containment state and returns the previous one. Uses `try_with` because,
+/// unlike `replace`, it is inlined without link-time optimisation.
 #[inline(always)]
 fn enter(state: State) -> State {
     STATE.try_with(|current| current.replace(state)).unwrap_or(State::Fatal)
 }
 
-/// Runs pure work. `subject` names it in the log.
+/// Runs `work`, converting a panic into an error. `subject` identifies the work in the log.
 ///
 /// # Errors
-/// If it has panicked. The caller must discard all that it may have changed.
+/// Fails if `work` panicked. The caller must then discard everything that `work` may have modified.
 #[inline(always)]
 pub fn contain<R>(subject: impl Display, work: impl FnOnce() -> R) -> Result<R, Panicked> {
     let outer = enter(State::Contained);
@@ -88,7 +97,7 @@ fn failure(subject: &dyn Display, panic: Option<Box<dyn Any + Send>>, state: Sta
             enter(State::Fatal);
             panic!("{subject} has caught a panic that is not contained");
         }
-        // Only a program without the server's hook gets here.
+        // This is reachable only in a program that has not installed the server's panic hook.
         (Some(panic), State::Fatal) => {
             enter(State::Fatal);
             resume_unwind(panic);
@@ -99,16 +108,18 @@ fn failure(subject: &dyn Display, panic: Option<Box<dyn Any + Send>>, state: Sta
     Panicked
 }
 
-/// Runs a call from contained work back into the server. A panic in it ends the process.
+/// Runs a call from contained work back into the server. A panic during the call terminates the
+/// process.
 #[inline(always)]
 pub fn uncontained<R>(call: impl FnOnce() -> R) -> R {
     uncontained_read(|_| call())
 }
 
-/// As [`uncontained`], for a read that passes a record to a function of its caller.
+/// Like [`uncontained`], but for a read that passes a record to a callback. The `Caller` argument
+/// lets the callback run as contained work again.
 #[inline(always)]
 pub fn uncontained_read<R>(read: impl FnOnce(Caller) -> R) -> R {
-    // A panic leaves this state, by which `contain` recognizes it.
+    // If the read panics, the state stays `Fatal`, which tells `contain` not to swallow the panic.
     let outer = enter(State::Fatal);
     #[cfg(feature = "simulation")]
     if outer != State::Fatal {
@@ -119,12 +130,13 @@ pub fn uncontained_read<R>(read: impl FnOnce(Caller) -> R) -> R {
     result
 }
 
-/// The work that has begun an [`uncontained_read`].
+/// The saved containment state of the code that called [`uncontained_read`].
 #[derive(Clone, Copy)]
 pub struct Caller(State);
 
 impl Caller {
-    /// Runs a part of that work. A contained panic in it unwinds through the read.
+    /// Runs `part` in the saved containment state. A contained panic in `part` unwinds through the
+    /// enclosing read.
     #[inline(always)]
     pub fn resume<R>(self, part: impl FnOnce() -> R) -> R {
         enter(self.0);
@@ -134,7 +146,8 @@ impl Caller {
     }
 }
 
-/// For the panic hook: notes a panic at a place in the code. `None` if the process must end.
+/// Records a panic at the source location `place`, on behalf of the panic hook. Returns whether to
+/// log it, or `None` if the panic is not contained and the process must exit.
 pub fn note_panic(place: &str) -> Option<Report> {
     match STATE.get() {
         State::Fatal => None,
@@ -144,7 +157,7 @@ pub fn note_panic(place: &str) -> Option<Report> {
             enter(if report == Report::Skipped { State::FailedSilently } else { State::Failed });
             Some(report)
         }
-        // A script can repeat its panic in a loop.
+        // Report only the first panic, because a script can trigger it repeatedly in a loop.
         State::Failed | State::FailedSilently => Some(Report::Skipped),
     }
 }

@@ -1,8 +1,10 @@
-//! Panics for tests. Shipped builds lack the feature `simulation`.
+//! Injects panics for tests. Shipped builds omit this module, because it requires the `simulation`
+//! feature.
 //!
-//! The variable `PLANTED_CONTAINED_PANICS` names a file. Contained work panics at its end if its subject
-//! begins with a line of that file. That of a command is its name.
-//! The line `uncontained` stands for all calls back into the server.
+//! The environment variable `PLANTED_CONTAINED_PANICS` names a file of prefixes, one per line.
+//! Contained work panics just before it completes if its subject starts with one of them. A
+//! command's subject is its name, and the line `uncontained` matches every call back into the
+//! server.
 
 use std::fmt::Display;
 use std::path::PathBuf;

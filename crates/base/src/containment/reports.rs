@@ -1,23 +1,25 @@
-//! Counts contained panics, and limits their lines in the log: a client can repeat its request.
+//! Counts contained panics and limits how often they are logged, because a client can repeat the
+//! offending request indefinitely.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-/// So many panics at one place are logged; later ones only if their number is a power of two.
+/// Number of panics per source location that are always logged. After that, a panic is logged only
+/// when the count reaches a power of two.
 const ALWAYS_LOGGED: u64 = 100;
 
-/// The number of panics at each place in the code.
+/// The number of contained panics at each source location.
 static COUNTS: Mutex<BTreeMap<String, u64>> = Mutex::new(BTreeMap::new());
 
-/// Whether the log gets a contained panic.
+/// Whether a contained panic should be logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Report {
     /// The panic is logged.
     Logged {
-        /// The number of panics at its place so far.
+        /// The number of panics at this source location so far.
         times: u64,
     },
-    /// The log has enough of them.
+    /// The panic is not logged, because enough similar panics have been logged already.
     Skipped,
 }
 
@@ -30,7 +32,7 @@ pub(crate) fn add(place: &str) -> Report {
     }
 }
 
-/// The number of contained panics since the start of the process.
+/// Returns the number of contained panics since the process started.
 pub fn count() -> u64 {
     COUNTS.lock().unwrap_or_else(PoisonError::into_inner).values().sum()
 }

@@ -1,11 +1,13 @@
-//! Reads and corrects the balance of a thread.
+//! Measures and adjusts each thread's allocation balance: the bytes it has allocated minus the
+//! bytes it has freed.
 
 use std::cell::Cell;
 use std::marker::PhantomData;
 
 thread_local! {
-    /// Bytes that this thread has allocated, less those that it has freed. It wraps around, so only
-    /// differences have a meaning. It has no destructor, so the allocator can use it until the thread ends.
+    /// Bytes allocated by this thread minus bytes freed by it. The counter wraps around, so only
+    /// differences are meaningful. It has no destructor, which lets the allocator use it until the
+    /// thread exits.
     static BALANCE: Cell<isize> = const { Cell::new(0) };
 }
 
@@ -14,7 +16,7 @@ pub(crate) fn add(bytes: isize) {
     BALANCE.with(|balance| balance.set(balance.get().wrapping_add(bytes)));
 }
 
-/// Measures what its thread allocates and frees.
+/// Measures the net heap allocation of the thread that started the meter.
 #[derive(Clone, Copy, Debug)]
 pub struct HeapMeter {
     start: isize,
@@ -27,14 +29,15 @@ impl HeapMeter {
         HeapMeter { start: BALANCE.get(), on_thread: PhantomData }
     }
 
-    /// Bytes allocated since the start, less the bytes freed.
+    /// Returns the bytes allocated minus the bytes freed since the meter was started.
     #[inline(always)]
     pub fn growth(&self) -> isize {
         BALANCE.get().wrapping_sub(self.start)
     }
 
-    /// As [`growth`](HeapMeter::growth), but starts again if that is negative. So freeing older memory,
-    /// or that of other threads, earns no credit for later allocations.
+    /// Returns the [`growth`](HeapMeter::growth) in bytes, resetting the meter to zero if the
+    /// growth is negative. Freeing memory that was allocated earlier or by another thread therefore
+    /// does not offset later allocations.
     #[inline(always)]
     pub fn used(&mut self) -> usize {
         let growth = self.growth();
@@ -46,27 +49,31 @@ impl HeapMeter {
     }
 }
 
-/// Returns the result of `work`, and its [growth](HeapMeter::growth).
+/// Runs `work` and returns its result together with the heap [growth](HeapMeter::growth) it caused,
+/// in bytes.
 #[inline]
 pub fn measure<R>(work: impl FnOnce() -> R) -> (R, isize) {
     let meter = HeapMeter::start();
     (work(), meter.growth())
 }
 
-/// Hides the growth of `work` from the meters that are running. For memory with another owner and limit.
+/// Runs `work` without charging its allocations to the meters that are already running. Use this
+/// for memory that belongs to another owner and counts against a different limit.
 #[inline]
 pub fn exempt<R>(work: impl FnOnce() -> R) -> R {
     let _exemption = Exemption::begin();
     work()
 }
 
-/// Counts bytes that another thread or exempt work has allocated, and that this thread will free.
+/// Charges this thread for memory that it will free, but that was allocated by another thread or by
+/// exempt work.
 #[inline]
 pub fn adopt(bytes: usize) {
     add(bytes as isize);
 }
 
-/// When this is dropped, earlier meters forget the growth since its start.
+/// A guard that exempts allocations from metering. When it is dropped, the heap growth since its
+/// creation is subtracted from all meters that were started earlier.
 pub struct Exemption {
     meter: HeapMeter,
     excepted: Cell<isize>,
@@ -78,7 +85,8 @@ impl Exemption {
         Exemption { meter: HeapMeter::start(), excepted: Cell::new(0) }
     }
 
-    /// Runs a part of the exempt work whose growth still counts. Meters are exact within it.
+    /// Runs `work` with the exemption suspended, so that its allocations are counted. Meters report
+    /// exact values while `work` runs.
     #[inline]
     pub fn except<R>(&self, work: impl FnOnce() -> R) -> R {
         self.forget();

@@ -1,14 +1,22 @@
-//! Measures the heap memory that a piece of work allocates on its thread.
+//! Measures the heap memory that a unit of work allocates on its thread.
+//!
+//! To limit the memory of a request or a search index, the server has to know how much it uses.
+//! Instead of estimating the size of each data structure, this crate counts real allocations. A
+//! global allocator maintains a per-thread balance of bytes allocated minus bytes freed, and a
+//! meter reports how much that balance has grown since the meter was started. For example, work
+//! that allocates 3 MB and then frees 1 MB shows about 2 MB on its meter.
 //!
 //! ```text
 //!  CountingAllocator ─▶ balance of the thread: allocated − freed ─▶ HeapMeter: its growth since a start
 //! ```
 //!
-//! The allocator refuses nothing. The owner of a meter compares it with a limit, and ends the work.
+//! The allocator never rejects an allocation. It is up to the owner of a meter to compare it with a
+//! limit and abort the work.
 //!
 //! # Invariants
-//! - A meter stays on its thread. Work that moves to another thread begins a new meter there.
-//! - All meters show 0 in a program that does not install the allocator, such as the simulation.
+//! - A meter stays on the thread that created it. Work that moves to another thread starts a new
+//!   meter there.
+//! - All meters read 0 in a program that does not install the allocator, such as the simulation.
 
 mod allocator;
 mod meter;
