@@ -1,4 +1,5 @@
-//! Measures the ordered index over records in a mapped file, and compares with its targets.
+//! Benchmarks the ordered index over records in a memory-mapped file, and prints the results next
+//! to their targets.
 //!
 //! `cargo run --release --features ordered-index --example ordered_index [records] [directory]`
 
@@ -15,10 +16,10 @@ use aryavarth::ordered::{Location, Records, Tree, pin};
 use memmap2::Mmap;
 use rustix::time::{ClockId, clock_gettime};
 
-/// Bytes of a record: a length, a key and a value.
+/// Size in bytes of a record, which consists of a length, a key and a value.
 const RECORD: u64 = 96;
 const KEY: usize = 16;
-/// Operations between two looks at the clock.
+/// Number of operations in each timed sample.
 const STEP: u64 = 10_000;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -45,8 +46,8 @@ impl Records for Log {
 enum Order {
     Random,
     Ascending,
-    /// Random keys in four collections, whose numbers come first: as the server stores the elements
-    /// of large collections.
+    /// Random keys, each prefixed with the ID of one of four collections. This is how the server
+    /// stores the elements of large collections.
     Collections,
 }
 
@@ -86,17 +87,20 @@ fn write_log(path: &Path, order: Order, records: u64) -> Result<Log> {
     file.into_inner()?;
     let file = File::open(path)?;
     std::fs::remove_file(path)?;
-    // SAFETY: the file was just created and has no name any more, so nobody changes it.
+    // SAFETY: the file was just created and has been unlinked, so nothing modifies it while it is
+    // mapped.
     Ok(Log(unsafe { Mmap::map(&file) }?))
 }
 
-/// The CPU time of this thread. Other processes disturb it less than the time of day.
+/// Returns the CPU time of this thread, which is less affected by other processes than wall-clock
+/// time.
 fn now() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// Runs `work` for each number. Returns nanoseconds for one: the median of all steps.
+/// Calls `work` for each number, timing it in samples of `STEP` calls. Returns the median time per
+/// call in nanoseconds.
 fn median(numbers: std::ops::Range<u64>, mut work: impl FnMut(u64)) -> f64 {
     let mut steps = Vec::new();
     let mut from = numbers.start;
@@ -124,7 +128,7 @@ fn insert(tree: &Tree, log: &Log, order: Order, numbers: std::ops::Range<u64>) {
     batch.commit();
 }
 
-/// Inserts a batch as the store does: with all searches at the same time.
+/// Inserts a batch the way the store does, by first searching for all of its keys together.
 fn insert_together(tree: &Tree, log: &Log, order: Order, numbers: std::ops::Range<u64>) {
     let keys: Vec<_> = numbers.clone().map(|number| key(order, number)).collect();
     let mut batch = tree.batch();

@@ -1,4 +1,5 @@
-//! Typed keyspaces, with values that `serde` writes as JSON: the visitors of a site.
+//! Records the visitors of a website in a typed keyspace, using `serde` to store the values as
+//! JSON.
 //!
 //! `cargo run -p aryavarth --example serde`
 
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 struct User {
     name: String,
     visits: u32,
-    // Older values lack it.
+    // Values written before this field was added get the default.
     #[serde(default)]
     languages: Vec<String>,
 }
@@ -32,9 +33,9 @@ impl StoredValue for User {
 
 /// Runs the example.
 pub fn main() -> Result<(), Error> {
-    // `KvStore::open(directory)` keeps the data.
+    // Use `KvStore::open(directory)` instead to persist the data.
     let store = KvStore::in_memory()?;
-    // By country and number.
+    // Users are keyed by country and user number.
     let users = store.keyspace("users", Keyspace::ordered())?;
     let users: TypedKeyspace<(String, u64), User> = TypedKeyspace::new(users)?;
 
@@ -55,7 +56,7 @@ pub fn main() -> Result<(), Error> {
         let ((country, number), user) = entry?;
         println!("{country} {number}: {user:?}");
     }
-    // The other methods of a keyspace take bytes.
+    // The remaining keyspace methods operate on raw bytes, and are available through `untyped`.
     users.untyped().remove_prefix("in".to_key())?;
     assert_eq!(users.iter().count(), 1);
     Ok(())

@@ -1,4 +1,4 @@
-//! Keyspaces, transactions and snapshots: a shop that never sells more than it has.
+//! Demonstrates keyspaces, transactions and snapshots with a shop that never oversells its stock.
 //!
 //! `cargo run -p aryavarth --example transactions`
 
@@ -12,7 +12,7 @@ enum Refused {
     Store(Error),
 }
 
-// Lets `?` return errors of the store.
+// Allows `?` to propagate store errors from inside a transaction.
 impl From<Error> for Refused {
     fn from(error: Error) -> Refused {
         Refused::Store(error)
@@ -26,7 +26,7 @@ fn number(bytes: Option<Vec<u8>>) -> u64 {
 struct Shop {
     store: KvStore,
     stock: Keyspace,
-    /// In the order of their numbers.
+    /// All orders, sorted by order number.
     orders: Keyspace,
 }
 
@@ -37,7 +37,7 @@ impl Shop {
         Ok(Shop { store, stock, orders })
     }
 
-    /// Takes items out of stock and writes the order: both or neither. Returns its number.
+    /// Atomically takes the items out of stock and records the order. Returns the order number.
     fn order(&self, item: &str, count: u64) -> Result<u64, Refused> {
         self.store.transaction(|tx| {
             let left = number(tx.get(&self.stock, item)?);
@@ -52,11 +52,11 @@ impl Shop {
 }
 
 fn main() -> Result<(), Error> {
-    // `KvStore::open(directory)` keeps the data.
+    // Use `KvStore::open(directory)` instead to persist the data.
     let shop = Shop::open(KvStore::in_memory()?)?;
     shop.stock.set("apples", 100_u64.to_be_bytes())?;
 
-    // Four clients order at the same time.
+    // Four clients place orders concurrently.
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| while shop.order("apples", 7).is_ok() {});
@@ -68,7 +68,7 @@ fn main() -> Result<(), Error> {
         Err(Refused::Store(error)) => return Err(error),
     }
 
-    // A snapshot is a read transaction. Later writes do not change it.
+    // A snapshot acts as a read-only transaction: later writes are not visible in it.
     let snapshot = shop.store.snapshot()?;
     shop.orders.clear()?;
     println!("{} orders, the last ones:", snapshot.len(&shop.orders)?);

@@ -1,4 +1,15 @@
-//! Checkpoints: copies of the index on disk, so that opening does not read the whole log.
+//! Checkpoints: on-disk copies of the index, which avoid replaying the whole log at startup.
+//!
+//! Writes continue while a checkpoint is taken, so it is fuzzy: its tables are copied at different
+//! times. For each segment, the checkpoint therefore stores `covered`, the offset up to which the
+//! index reflected that segment *before* the first table was copied. Recovery loads the tables and
+//! replays all records after that offset.
+//!
+//! For example, a key that is overwritten during the checkpoint may appear in it with either its
+//! old or its new location. Replay finds the new record in both cases. Replaying a record that the
+//! checkpoint already contains is harmless, because the higher sequence number wins.
+//!
+//! # File format
 //!
 //! ```text
 //!  +-------+---------+---------+----------+  header, 32 bytes: magic, version u32, tables u32,
@@ -16,33 +27,30 @@
 //!  +------------------------------------------------------------------------------------+
 //! ```
 //!
-//! The first tables are those of the default keyspace. It is also in the list of keyspaces, without
-//! tables, if it was cleared. An ordered keyspace has no tables: the [`leaves`] of its tree follow.
-//! Two optional blocks end the list. In number 65 536, `removed` counts the ranges of keys that were
-//! removed before. In number 65 537, it is the length in bytes of the [`displaced`] entries that follow.
+//! The first tables belong to the default keyspace. If that keyspace has been cleared, it also
+//! appears in the keyspace list, without tables. An ordered keyspace stores the [`leaves`] of its
+//! tree instead of tables. The list ends with two optional blocks that use reserved keyspace
+//! numbers. In block 65 536, `removed` is the number of key ranges removed before the checkpoint.
+//! In block 65 537, it is the length in bytes of the [`displaced`] entries that follow.
 //!
-//! Flags: 1, the whole segment is read when the store is opened; 2, it may contain `Deadline`
-//! records; 4, such records may refer to values in it.
-//!
-//! A checkpoint is fuzzy, because writes continue while it is written. `covered` is how far the
-//! index reflected the segment *before* the first table was copied. Records after that are replayed
-//! when the store is opened. Replaying a record that the copy already has is harmless, as the newer
-//! sequence wins.
+//! A segment has flag 1 if recovery must read all of it, flag 2 if it may contain `Deadline`
+//! records, and flag 4 if such records may refer to values in it.
 //!
 //! # Invariants
-//! - Every record that an entry refers to was synced before the checkpoint got its name. So a power
-//!   failure never leaves an entry without its record.
-//! - No segment is removed while a checkpoint is written, so the slot in an entry is unambiguous.
-//! - If a replicated log has an entry that the index does not reflect, no later segment of the log
-//!   is covered. The copy no longer has keys that a later record removed. Replaying an older record
-//!   would bring such a key back. Later segments of survivors are covered, but also read: they hide
-//!   older records, and add no keys that the copy does not have.
-//! - The tables of a keyspace are used only if it was not cleared or created since. Its valid
-//!   records are then all replayed. Likewise, the keys of a range that was removed since are removed
-//!   from the copy before the replay.
-//! - A table and its displaced entries are copied atomically. Displaced entries whose
-//!   records are not covered are omitted, as the replay finds these records.
-//! - An invalid checkpoint is not used at all. That costs time, but never data.
+//! - Every record that an entry refers to is synced before the checkpoint is renamed into place, so
+//!   a power failure never leaves an entry without its record.
+//! - No segment is removed while a checkpoint is being written, so the slot in an entry is
+//!   unambiguous.
+//! - If a replicated log contains an entry that has not been applied to the index, no later log
+//!   segment is covered. Otherwise, replaying that entry could resurrect a key that a later record
+//!   removed. Later survivor segments (compaction output) are covered but also read: their records
+//!   shadow older ones, but add no keys that the checkpoint lacks.
+//! - The tables of a keyspace are used only if it has not been cleared or created since the
+//!   checkpoint. If it has, all of its valid records are replayed. Likewise, key ranges removed
+//!   since the checkpoint are removed from the loaded index before replay.
+//! - A table and its displaced entries are copied atomically. Displaced entries whose records are
+//!   not covered are omitted, because replay finds those records.
+//! - An invalid checkpoint is ignored entirely, which slows startup but never loses data.
 
 mod covered;
 mod displaced;
@@ -70,12 +78,12 @@ use crate::store::syncer::Syncer;
 
 const HEADER_LENGTH: usize = 32;
 const SEGMENT_LENGTH: usize = 64;
-/// Length of the data about a keyspace, before its tables.
+/// Length in bytes of the header that precedes a keyspace's tables.
 const KEYSPACE_LENGTH: usize = 20;
 const TRAILER_LENGTH: usize = 16;
-/// Stands for the number of a keyspace where the removed ranges are counted.
+/// Reserved keyspace number that marks the block holding the count of removed key ranges.
 const REMOVALS: u32 = 1 << 16;
-/// Stands for the number of a keyspace before the displaced entries.
+/// Reserved keyspace number that marks the block of displaced index entries.
 const DISPLACED: u32 = REMOVALS + 1;
 const HAS_DEADLINES: u64 = 2;
 const IS_REFERENCED: u64 = 4;
@@ -91,11 +99,11 @@ pub struct Checkpointer {
     syncer: Arc<Syncer>,
     maintenance: Arc<MaintenanceLock>,
     signals: Arc<Signals>,
-    /// Bytes of checkpoints written since the store was opened.
+    /// Total checkpoint bytes written since the store was opened.
     pub bytes_written: AtomicU64,
-    /// Bytes of the log replayed when the store was opened. 0 after the next checkpoint.
+    /// Number of log bytes replayed at startup. The next checkpoint resets it to 0.
     pub replayed: AtomicU64,
-    /// Bytes appended and compacted when the last checkpoint began.
+    /// Total bytes that writes and compaction had added to the log when the last checkpoint began.
     begun_at: AtomicU64,
 }
 
@@ -123,26 +131,26 @@ impl Checkpointer {
         }
     }
 
-    /// Whether the next opening would have to replay so much that a checkpoint is due.
+    /// Returns whether the log has grown enough since the last checkpoint to require a new one.
     pub fn is_due(&self) -> bool {
         let index = self.contents.keyspaces.len() * size_of::<Entry>() as u64;
         let interval = self.options.checkpoint_interval.max(INDEX_RATIO * index);
         self.uncovered() >= interval
     }
 
-    /// The disk space for the next checkpoint in bytes, with some margin.
+    /// Estimates the size of the next checkpoint in bytes, with a safety margin.
     pub fn expected_length(&self) -> u64 {
         self.contents.keyspaces.len() * size_of::<Entry>() as u64 / 2 * 3
     }
 
-    /// Whether to write a checkpoint when the store is closed. That is so if the next opening would
-    /// replay at least a quarter of `checkpoint_interval`.
+    /// Returns whether a checkpoint should be written on close, which is the case if the next
+    /// startup would replay at least a quarter of `checkpoint_interval`.
     pub fn is_worthwhile(&self) -> bool {
         self.uncovered() * 4 >= self.options.checkpoint_interval
     }
 
-    /// Bytes of the log that no checkpoint covers: those replayed when the store was opened, and
-    /// those written later.
+    /// Returns the number of log bytes that no checkpoint covers, including those that were
+    /// replayed at startup.
     fn uncovered(&self) -> u64 {
         let since = self.log_end.written().saturating_sub(self.begun_at.load(Ordering::Relaxed));
         since + self.replayed.load(Ordering::Relaxed)
@@ -152,19 +160,20 @@ impl Checkpointer {
 /// How much of a segment is read when the store is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replay {
-    /// The part that is not covered.
+    /// Only the part that the checkpoint does not cover is read.
     Rest = 0,
-    /// All of it. A replicated log needs entries or states in it, or its records hide older ones.
+    /// The whole segment is read, because a replicated log needs entries or states in it, or
+    /// because its records shadow older ones.
     Whole = 1,
 }
 
-/// The checkpoint's data about a segment.
+/// The metadata that a checkpoint stores for each segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentRecord {
     pub id: SegmentId,
-    /// The slot used in the checkpoint's entries.
+    /// The slot number by which the checkpoint's index entries refer to this segment.
     pub slot: SegmentSlot,
-    /// The offset below which the entries reflect the segment.
+    /// All records below this offset are reflected in the checkpoint's index entries.
     pub covered: u64,
     pub replay: Replay,
     /// The length of the file that is known to be synced.
@@ -173,7 +182,7 @@ pub struct SegmentRecord {
 }
 
 impl SegmentRecord {
-    /// The offset from which recovery reads the segment's records.
+    /// Returns the offset at which recovery starts reading the segment.
     pub fn replay_start(&self) -> u64 {
         match self.replay {
             Replay::Rest => self.covered,

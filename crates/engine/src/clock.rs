@@ -1,5 +1,8 @@
-//! The expiry clock decides when keys expire. It runs evenly and never goes back, even if the wall
-//! clock is changed.
+//! The expiry clock, which decides when keys expire.
+//!
+//! The wall clock is unsuitable for this: a jump forward would expire keys early, and a jump
+//! backward would resurrect expired keys. The expiry clock instead advances steadily and never goes
+//! backward.
 //!
 //! ```text
 //!  wall clock     ───────┐ set wrong          ┌── set right
@@ -7,12 +10,13 @@
 //!  expiry clock   ───────────────────────────────────────▶   monotonic clock + offset
 //! ```
 //!
-//! While a process runs, the expiry clock advances with the monotonic clock. The wall clock is used
-//! only to measure the time between two processes. For this the manifest records the expiry clock,
-//! and its *deviation* from the wall clock.
+//! While the process runs, the expiry clock follows the monotonic clock. The wall clock is used
+//! only to measure the downtime across a restart. For that purpose, the manifest records both the
+//! expiry clock and its *deviation* from the wall clock.
 //!
-//! The deviation is zero unless a wall clock was wrong. The store uses it to convert between times
-//! of day, in which callers give deadlines, and the expiry clock, in which the log stores them.
+//! The deviation is zero unless a wall clock has been wrong. Callers give deadlines in wall-clock
+//! time, whereas the log stores them in expiry-clock time, and the deviation converts between the
+//! two.
 //!
 //! ```text
 //!                now            recorded
@@ -21,14 +25,14 @@
 //!   that is due by now
 //! ```
 //!
-//! While keys expire, the recorded time is kept ahead of the current time. So a key that was seen
-//! as expired is still expired when the store is opened again. After an unclean stop the clock may
-//! therefore stand still for up to [`LEAD`].
+//! While keys are expiring, the time in the manifest is kept ahead of the current time, so that a
+//! key that was observed as expired is still expired after a restart. As a result, the clock may
+//! pause for up to [`LEAD`] after an unclean shutdown.
 //!
-//! A store in a cluster uses the clock that the nodes agree on ([`Timekeeper::Cluster`]). Nothing
-//! expires until they have agreed. If several stores serve the same keys in turn, a store must
-//! notify the others before it shows a key as expired. Until then a *ceiling* stops its clock. The
-//! others *raise* their clocks.
+//! A store in a cluster uses the time that the nodes agree on ([`Timekeeper::Cluster`]), and
+//! nothing expires until they have agreed. If several stores take turns serving the same keys, a
+//! store must notify the others before it reports a key as expired. A *ceiling* holds its clock
+//! back until then, and the other stores *raise* their clocks when notified.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -38,18 +42,18 @@ use crate::disk::Disk;
 use crate::ids::UnixMillis;
 use crate::options::Timekeeper;
 
-/// How far the recorded time is ahead of the current time.
+/// How far the time recorded in the manifest is kept ahead of the current time.
 pub const LEAD: Duration = Duration::from_secs(2);
-/// Deviations below this many milliseconds are treated as zero. Correct clocks of several nodes
-/// differ slightly, and a client must read back the deadline that it set.
+/// Deviations below this many milliseconds are treated as zero, because even correct clocks differ
+/// slightly between nodes, and a client must read back exactly the deadline that it set.
 const NOTICEABLE: u64 = 1_000;
-/// A change of the deviation by this many milliseconds is recorded at once.
+/// The manifest is updated immediately if the clock deviation changes by this many milliseconds.
 const WORTH_RECORDING: u64 = 100;
 
 /// The clock as recorded in the manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockRecord {
-    /// The expiry clock, or up to [`LEAD`] ahead of it.
+    /// The time on the expiry clock, or a time up to [`LEAD`] ahead of it.
     pub time: UnixMillis,
     /// Milliseconds by which the expiry clock was ahead of the wall clock; negative if it was behind.
     pub deviation: i64,
@@ -59,44 +63,46 @@ pub struct ClockRecord {
 #[derive(Debug)]
 pub struct ExpiryClock {
     disk: Arc<dyn Disk>,
-    /// Added to the monotonic clock, in milliseconds.
+    /// Milliseconds added to the monotonic clock to obtain the expiry clock.
     offset: AtomicI64,
-    /// Whether the clock shows a time. False only in a cluster whose nodes have not agreed yet.
+    /// Whether the clock has been set. This is false only in a cluster whose nodes have not yet
+    /// agreed on the time.
     is_set: AtomicBool,
-    /// The deviation that the nodes of a cluster agreed on. [`UNKNOWN`] if the wall clock of this
-    /// machine is used.
+    /// The deviation in milliseconds that the cluster has agreed on, or [`UNKNOWN`] if this
+    /// machine's wall clock is used.
     agreed_deviation: AtomicI64,
-    /// The deviation used to convert times of day.
+    /// The deviation in milliseconds that is applied when converting to and from wall-clock time.
     shown_deviation: AtomicI64,
     latest: AtomicU64,
     /// The time to record in the manifest, if it is later than the current time.
     pledged: AtomicU64,
-    /// The time at which the clock stops.
+    /// The timestamp beyond which the clock does not advance.
     ceiling: AtomicU64,
-    /// Another such time, while the store follows a source whose writes arrive late.
+    /// A second upper limit on the clock, used while the store replicates from a source whose
+    /// writes arrive late.
     hold: AtomicU64,
-    /// The time in the manifest.
+    /// The timestamp currently recorded in the manifest.
     recorded: AtomicU64,
     recorded_deviation: AtomicI64,
-    /// The latest expiry time that was shown as past.
+    /// The latest expiry time of any key that has been reported as expired.
     shown: AtomicU64,
 }
 
-/// The nodes have not agreed on a deviation.
+/// Sentinel value meaning that the cluster has not agreed on a clock deviation.
 const UNKNOWN: i64 = i64::MIN;
 
-/// A reading of the clock.
+/// A reading of the expiry clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
-    /// The time.
+    /// The current time, against which deadlines are compared.
     pub now: UnixMillis,
-    /// The start of a lifetime that begins now. It is later than `now` while the clock is stopped
-    /// at its ceiling. Otherwise the lifetime would be too short once the clock catches up.
+    /// The time from which a newly set TTL is measured. It is later than `now` while the clock is
+    /// held at its ceiling, because the TTL would otherwise be cut short when the clock catches up.
     pub beginning: UnixMillis,
 }
 
 impl ExpiryClock {
-    /// The clock of a store whose manifest contains `record`.
+    /// Creates the clock from the state recorded in the manifest.
     pub(crate) fn new(
         disk: Arc<dyn Disk>,
         record: ClockRecord,
@@ -105,7 +111,8 @@ impl ExpiryClock {
         let wall = disk.wall_clock();
         let mut start = plus(wall, record.deviation);
         if start.0 + (LEAD.as_millis() as u64) < record.time.0 {
-            // The wall clock was set back since then. The elapsed time is unknown.
+            // The wall clock has been set back since the manifest was written, so the downtime is
+            // unknown.
             start = record.time;
         }
         let offset = start.0 as i64 - disk.monotonic().as_millis() as i64;
@@ -128,12 +135,12 @@ impl ExpiryClock {
         clock
     }
 
-    /// The current time of the expiry clock.
+    /// Returns the current time on the expiry clock.
     pub fn now(&self) -> UnixMillis {
         self.moment().now
     }
 
-    /// The current time, and the start of lifetimes that begin now.
+    /// Returns the current time, together with the time from which new TTLs are measured.
     pub(crate) fn moment(&self) -> Moment {
         if !self.is_set.load(Ordering::Acquire) {
             return Moment { now: UnixMillis(0), beginning: self.running() };
@@ -144,16 +151,16 @@ impl ExpiryClock {
         Moment { now, beginning: now.max(running) }
     }
 
-    /// The expiry clock without its ceiling, and without the effect of
-    /// [`raise`](ExpiryClock::raise). If the nodes of the cluster have not agreed yet, this is the
-    /// estimate of this machine.
+    /// Returns the time on the expiry clock, ignoring its ceiling and the effect of
+    /// [`raise`](ExpiryClock::raise). Until the cluster has agreed on the time, this is the local
+    /// machine's estimate.
     pub fn running(&self) -> UnixMillis {
         let monotonic = self.disk.monotonic().as_millis() as i64;
         UnixMillis(monotonic.saturating_add(self.offset.load(Ordering::Acquire)).max(0) as u64)
     }
 
-    /// Whether a key that expires at `moment` has expired at `now`, a time that this clock has
-    /// shown. Once true, this stays true.
+    /// Returns whether the deadline `moment` has passed at `now`, which must be a reading of this
+    /// clock. A deadline that has passed once stays passed.
     pub(crate) fn has_passed(&self, moment: UnixMillis, now: UnixMillis) -> bool {
         let passed = moment <= now;
         if passed && moment.0 > self.shown.load(Ordering::Relaxed) {
@@ -162,30 +169,30 @@ impl ExpiryClock {
         passed
     }
 
-    // --- times of day ---
+    // --- Conversion to and from wall-clock time ---
 
-    /// Milliseconds by which the expiry clock is ahead of this machine's wall clock.
+    /// Returns how many milliseconds the expiry clock is ahead of this machine's wall clock.
     pub fn deviation(&self) -> i64 {
         self.running().0 as i64 - self.disk.wall_clock().0 as i64
     }
 
-    /// Milliseconds by which the expiry clock is treated as ahead of the time of day. Zero unless a
-    /// wall clock was wrong.
+    /// Returns the offset in milliseconds that converts wall-clock time to expiry-clock time. It is
+    /// zero unless a wall clock has been wrong.
     pub fn time_of_day_deviation(&self) -> i64 {
         self.shown_deviation.load(Ordering::Relaxed)
     }
 
-    /// Converts a time of day to a time of the expiry clock.
+    /// Converts a wall-clock timestamp to an expiry-clock timestamp.
     pub fn at_time_of_day(&self, time_of_day: UnixMillis) -> UnixMillis {
         plus(time_of_day, self.time_of_day_deviation())
     }
 
-    /// Converts a time of the expiry clock to a time of day.
+    /// Converts an expiry-clock timestamp to a wall-clock timestamp.
     pub fn time_of_day(&self, time: UnixMillis) -> UnixMillis {
         plus(time, -self.time_of_day_deviation())
     }
 
-    /// Detects a change of the wall clock. Called periodically.
+    /// Updates the deviation if the wall clock has been adjusted. This is called periodically.
     pub(crate) fn update_deviation(&self) {
         let agreed = self.agreed_deviation.load(Ordering::Relaxed);
         let now = if agreed == UNKNOWN { self.deviation() } else { agreed };
@@ -197,22 +204,23 @@ impl ExpiryClock {
         }
     }
 
-    // --- a cluster ---
+    // --- Clock synchronization in a cluster ---
 
-    /// Whether the clock shows a time. False only in a cluster whose nodes have not agreed yet.
+    /// Returns whether the clock has been set. This is false only in a cluster whose nodes have not
+    /// yet agreed on the time.
     pub fn is_set(&self) -> bool {
         self.is_set.load(Ordering::Acquire)
     }
 
-    /// Moves the clock by `correction` milliseconds, as the nodes of a cluster agreed, and starts
-    /// it. If it already runs, it stands still instead of going back.
+    /// Adjusts the clock by the `correction`, in milliseconds, that the cluster agreed on, and
+    /// starts it. A clock that is already running pauses rather than going backward.
     pub fn set(&self, correction: i64) {
         self.offset.fetch_add(correction, Ordering::AcqRel);
         if self.is_set.load(Ordering::Acquire) {
             return;
         }
-        // Keys that this node showed as expired before it stopped remain expired, unless its clock
-        // was wrong.
+        // Keys that this node reported as expired before it stopped must stay expired, unless its
+        // clock was wrong.
         let running = self.running().0;
         let recorded = self.recorded.load(Ordering::Relaxed);
         let is_plausible = recorded <= running + LEAD.as_millis() as u64;
@@ -220,7 +228,7 @@ impl ExpiryClock {
         self.is_set.store(true, Ordering::Release);
     }
 
-    /// Stops the clock until it is set again. Nothing expires meanwhile.
+    /// Stops the clock. No keys expire until it is set again.
     pub fn unset(&self) {
         self.is_set.store(false, Ordering::Release);
     }
@@ -231,7 +239,8 @@ impl ExpiryClock {
         self.update_deviation();
     }
 
-    /// Advances the clock to `moment`, if it is behind, but not beyond its [hold](ExpiryClock::set_hold).
+    /// Advances the clock to at least the given timestamp, but not beyond its
+    /// [hold](ExpiryClock::set_hold).
     pub fn raise(&self, moment: UnixMillis) {
         self.latest.fetch_max(moment.0.min(self.hold.load(Ordering::Relaxed)), Ordering::Relaxed);
     }
@@ -241,7 +250,8 @@ impl ExpiryClock {
         self.ceiling.store(ceiling.map_or(u64::MAX, |ceiling| ceiling.0), Ordering::Relaxed);
     }
 
-    /// Stops the clock when it reaches `hold`, whatever its ceiling is. `None` ends the hold.
+    /// Stops the clock when it reaches `hold`, independently of the ceiling. `None` releases the
+    /// hold.
     pub fn set_hold(&self, hold: Option<UnixMillis>) {
         self.hold.store(hold.map_or(u64::MAX, |hold| hold.0), Ordering::Relaxed);
     }
@@ -250,28 +260,29 @@ impl ExpiryClock {
         self.ceiling.load(Ordering::Relaxed).min(self.hold.load(Ordering::Relaxed))
     }
 
-    // --- the record in the manifest ---
+    // --- Persistence in the manifest ---
 
-    /// Notes the clock in the manifest.
+    /// Remembers that `record` is now stored in the manifest.
     pub(crate) fn note_recorded(&self, record: ClockRecord) {
         self.recorded.store(record.time.0, Ordering::Relaxed);
         self.recorded_deviation.store(record.deviation, Ordering::Relaxed);
     }
 
-    /// Whether a key was shown as expired that would be live again at the time in the manifest.
+    /// Returns whether a key that was reported as expired would be live again if the clock
+    /// restarted from the time in the manifest.
     pub(crate) fn is_ahead_of_record(&self) -> bool {
         self.shown.load(Ordering::Relaxed) > self.recorded.load(Ordering::Relaxed)
     }
 
-    /// Whether a wall clock was changed since the manifest was written. The next process would
-    /// mistake the change for elapsed time.
+    /// Returns whether the wall clock has been adjusted since the manifest was written. After a
+    /// restart, an unrecorded adjustment would be mistaken for downtime.
     pub(crate) fn has_new_deviation(&self) -> bool {
         let recorded = self.recorded_deviation.load(Ordering::Relaxed);
         self.is_set() && self.deviation().abs_diff(recorded) >= WORTH_RECORDING
     }
 
-    /// The time, and the deviation from the wall clock. If the clock is not set, the values in the
-    /// manifest.
+    /// Returns the current time and its deviation from the wall clock, or the values from the
+    /// manifest if the clock is not set.
     pub(crate) fn record(&self) -> ClockRecord {
         if !self.is_set() {
             return ClockRecord {
@@ -282,23 +293,24 @@ impl ExpiryClock {
         ClockRecord { time: self.now(), deviation: self.deviation() }
     }
 
-    /// The values to write to the manifest. The time includes the lead.
+    /// Returns the clock state to write to the manifest, whose time may be up to `LEAD` in the
+    /// future.
     pub(crate) fn to_record(&self) -> ClockRecord {
         let record = self.record();
         let pledged = UnixMillis(self.pledged.load(Ordering::Relaxed));
         ClockRecord { time: record.time.max(pledged), ..record }
     }
 
-    /// Advances the time for the manifest if it has nearly been reached. Returns whether the
-    /// manifest must be saved.
+    /// Advances the time to be recorded in the manifest if the clock has nearly caught up with it.
+    /// Returns whether the manifest must be saved.
     pub(crate) fn pledge(&self) -> bool {
         if !self.is_set() {
             return false;
         }
         let now = self.now().0;
         let lead = LEAD.as_millis() as u64;
-        // After an unclean stop the clock may stand still. Then the recorded time must not advance
-        // further.
+        // The clock may be paused after an unclean shutdown. Use the free-running time, so that the
+        // recorded time is not pushed even further ahead.
         let running = self.running().0.min(self.limit());
         let short = self.pledged.load(Ordering::Relaxed) < now.max(running + lead / 2);
         if short {
@@ -307,14 +319,15 @@ impl ExpiryClock {
         short || self.has_new_deviation()
     }
 
-    /// Cancels a pledge, because the manifest can record the current time when the store is closed.
-    /// Returns whether there was a pledge.
+    /// Stops recording a future time in the manifest, because a clean shutdown can record the exact
+    /// time. Returns whether a future time had been set.
     pub(crate) fn withdraw_pledge(&self) -> bool {
         self.pledged.swap(0, Ordering::Relaxed) > 0
     }
 }
 
-/// Adds `milliseconds`, which may be negative. The result is limited to times that can be stored.
+/// Adds a signed number of milliseconds to a timestamp, saturating at the limits of the storable
+/// range.
 fn plus(moment: UnixMillis, milliseconds: i64) -> UnixMillis {
     const FARTHEST: u64 = i64::MAX as u64;
     match moment.0.checked_add_signed(milliseconds) {
@@ -389,7 +402,8 @@ mod tests {
         let disk = SimDisk::new();
         let start = disk.wall_clock().0;
         let mut last = record(start);
-        // The machine starts with a clock a year ahead, which is set right before the next start.
+        // The machine boots with its clock a year ahead, and the clock is corrected before the next
+        // restart.
         for wall in [start + 365 * DAY, start + 10, start + 2000] {
             disk.set_wall_clock(UnixMillis(wall));
             let clock = open(&disk, last);

@@ -1,4 +1,8 @@
-//! Compaction: frees the space of values that were replaced or removed.
+//! Compaction, which reclaims the disk space of overwritten and removed values.
+//!
+//! The log is append-only, so every overwrite leaves a stale record behind. Compaction picks a
+//! segment with many stale records (the *victim*), copies its live records to an output segment
+//! (the *survivors*), and then deletes it. In this example, `A` and `K` are live and `x` is stale:
 //!
 //! ```text
 //!  victim (sealed)                  survivors (open)             index
@@ -8,28 +12,33 @@
 //!        then: sync survivors ─▶ manifest without victim ─▶ remove its file
 //! ```
 //!
-//! Many records are copied and written in one step. Then the index is updated for all of them, and
-//! writers wait only for that. After a crash before the new manifest, both copies exist, with equal
-//! content and sequence. After it, only the new one exists, and it is synced. Records of
-//! ordered keyspaces are copied last, in the order of their keys (see `deferred`). `gather` also
-//! brings them together across segments. Values may be compressed on the way (see `compressor` and
-//! `shrink`). Writers that outrun compaction are slowed (see `backpressure`).
+//! Records are copied in batches. After writing a batch, compaction updates the index for all of
+//! its records, and only that update blocks writers. A crash before the new manifest is saved
+//! leaves both copies, with identical contents and sequence numbers. A crash after it leaves only
+//! the new copy, which has been synced.
+//!
+//! Compaction also reorganizes data. Records of ordered keyspaces are copied last, in key order
+//! (see `deferred`), and are defragmented across segments. Values may be compressed as they are
+//! copied (see `compressor` and `shrink`). Writers that outrun compaction are throttled (see
+//! `backpressure`).
 //!
 //! # Invariants
 //! - Only sealed segments are rewritten, so the copied records are synced and complete.
-//! - No entry is displaced in the stretches that a rewrite has reached (see `keyspaces::blind`).
-//! - A tombstone is dropped only when all other segments were born after it. Then no older record
-//!   of its key is left that it must hide (see `Segment::born`). A set that has expired and is not
-//!   in the index counts as a tombstone, because it may hide an older set.
-//! - Corrupt data is never copied. It is dropped only if nothing can be lost with it (see
-//!   `can_discard`). Otherwise the segment stays unchanged.
-//! - A segment is removed only when no record refers to a value in it. Such a value is copied with
-//!   its newer deadline. The segment stays if a value in it was held meanwhile (see
-//!   `store::deadline`).
-//! - Records that were removed together with the whole content of their keyspace are dropped. They
-//!   hide nothing, as recovery ignores older records too.
-//! - A segment is not rewritten while a replicated log may read entries in it, or while it has the
-//!   newest state of one. From other segments, only the effects of applied entries are kept.
+//! - No index entry is displaced in the part of a segment that a rewrite has reached (see
+//!   `keyspaces::blind`).
+//! - A tombstone is dropped only when all other segments were created after it, so that no older
+//!   record of its key remains for it to shadow (see `Segment::born`). An expired `Set` that is not
+//!   in the index counts as a tombstone, because it may shadow an older `Set`.
+//! - Corrupt data is never copied. It is dropped only if that cannot lose anything (see
+//!   `can_discard`). Otherwise, the segment is left unchanged.
+//! - A segment is removed only when no record refers to a value in it. A referenced value is copied
+//!   with its newer deadline. The segment is kept if a writer placed a hold on one of its values
+//!   during the rewrite (see `store::deadline`).
+//! - Records that were removed by clearing their keyspace are dropped. They shadow nothing, because
+//!   recovery also ignores all older records.
+//! - A segment is not rewritten while a replicated log may read entries from it, or while it
+//!   contains the newest state of such a log. From other segments, only the effects of applied
+//!   entries are kept.
 
 pub mod backpressure;
 mod choose;
@@ -64,30 +73,32 @@ use crate::store::signals::Signals;
 use crate::store::syncer::Syncer;
 use crate::throttle::Throttle;
 
-/// Stale bytes in the segment being written from which an idle store ends it.
+/// Minimum number of stale bytes for which an idle store seals an open segment early.
 const WORTHWHILE: u64 = 1 << 20;
-/// Stale bytes that `Maintenance::OnClose` ignores.
+/// `Maintenance::OnClose` skips compaction if there are no more than this many stale bytes.
 const NEGLIGIBLE: u64 = 4 << 20;
-/// How much gathering and compression yield to other threads. Less than compaction, as readers wait
-/// for their results.
+/// How readily defragmentation and compression yield to other threads, from 0 to 1. They yield less
+/// than ordinary compaction, because read performance depends on their results.
 const REARRANGE_YIELDING: f64 = 0.25;
 
-/// How much compaction should free.
+/// The goal of a compaction run, which determines how aggressively it reclaims space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effort {
-    /// Down to the percentage of stale data that the options allow.
+    /// Reduce stale data to the percentage that the options allow.
     Busy,
-    /// Further, because the store is idle.
+    /// Reduce stale data below the configured percentage, because the store is idle.
     Idle,
-    /// Everything that is stale.
+    /// Reclaim all stale data.
     Full,
-    /// No stale data: the background work copies records to gather them.
+    /// Copy records in the background to defragment them, rather than to reclaim space.
     Gather,
-    /// No stale data: the background work copies values to compress them.
+    /// Copy values in the background to compress them, rather than to reclaim stale data.
     Shrink,
-    /// What is worth the work on a nearly full disk.
+    /// Make room for writes on a nearly full disk, by rewriting the segments that are worth the
+    /// work.
     ForWrites,
-    /// Anything at all, because garbage has taken the space for updates or removes.
+    /// Reclaim any amount of space, however small, because garbage has consumed the space needed
+    /// for updates or removals.
     ForRemoves,
 }
 
@@ -95,9 +106,9 @@ pub enum Effort {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Compacted {
-    /// Segments rewritten.
+    /// Number of segments that were rewritten.
     pub segments: u64,
-    /// Bytes of removed records.
+    /// Total size in bytes of the records that were dropped.
     pub bytes_freed: u64,
 }
 
@@ -111,8 +122,8 @@ pub struct Progress {
     pub total: u64,
 }
 
-/// Chooses segments and rewrites them. Its output, the [`Survivors`], is behind the maintenance
-/// lock.
+/// Chooses segments and rewrites them. Its output state, [`Survivors`], is protected by the
+/// maintenance lock.
 pub struct Compactor {
     pub options: Options,
     pub segments: Arc<Segments>,
@@ -121,24 +132,25 @@ pub struct Compactor {
     pub log_end: Arc<LogEnd>,
     pub syncer: Arc<Syncer>,
     pub maintenance: Arc<MaintenanceLock>,
-    /// A checkpoint may become due during a long rewrite.
+    /// Writes checkpoints that become due during a long rewrite.
     pub checkpointer: Arc<Checkpointer>,
     pub signals: Arc<Signals>,
-    /// Whether compaction also frees little space on a busy store, and frees it before a write
-    /// is refused.
+    /// Whether to reclaim even small amounts of garbage while the store is busy, and to compact
+    /// before rejecting a write for lack of space.
     pub saves_space: AtomicBool,
-    /// Bytes copied in order to gather records, since the store was opened.
+    /// Bytes copied by defragmentation since the store was opened.
     pub gathered: AtomicU64,
-    /// Bytes that were appended before the garbage was last measured.
+    /// Total bytes that had been appended to the log when garbage was last measured.
     pub measured_at: AtomicU64,
 }
 
 impl Compactor {
-    /// Rewrites one segment if `effort` requires it, within the budget of the options.
+    /// Rewrites one segment if `effort` calls for it, within the configured I/O budget. A corrupt
+    /// segment is left unchanged and does not cause an error.
     ///
     /// # Errors
-    /// [`Error::DiskFull`] if nothing is lost. Corruption is not an error here: the segment is left
-    /// alone. Any other error raises the fence.
+    /// Returns [`Error::DiskFull`] if space runs out, in which case nothing is lost. Any other
+    /// error fences the store against further writes.
     pub fn run_background(&self, effort: Effort) -> Result<Compacted> {
         if effort == Effort::Idle {
             self.end_stale_segments(&mut self.maintenance.lock(), |segment| {
@@ -156,8 +168,8 @@ impl Compactor {
         Ok(done)
     }
 
-    /// Ends the segments being written if much of them is stale. In an idle store they would never
-    /// be filled, so the stale data would stay.
+    /// Seals the open segments that match `is_stale`. An idle store would never fill them, so their
+    /// stale data could otherwise never be reclaimed.
     fn end_stale_segments(
         &self,
         survivors: &mut Survivors,
@@ -174,13 +186,12 @@ impl Compactor {
         self.syncer.seal_filled()
     }
 
-    /// Compaction for `Maintenance::OnClose`. Rewrites segments if the log is more than about 2.5
-    /// times as large as its live records. Copies about as many bytes as were written since the
-    /// store was opened, or one segment. So closing is quick, and the log stays small over many
-    /// openings.
+    /// Runs compaction for `Maintenance::OnClose` if the log is more than about 2.5 times the size
+    /// of its live records. It copies about as many bytes as were written since startup, or one
+    /// segment, which keeps shutdown fast while bounding the log size across many restarts.
     pub fn run_on_close(&self) -> Result<()> {
         let written = self.log_end.lock().appended;
-        // Most displaced records are stale.
+        // Verify displaced records first, because most of them turn out to be stale.
         let _ = blind::verify_all(&self.segments, &self.contents.keyspaces);
         if written == 0 || !self.has_much_stale() {
             return Ok(());
@@ -217,18 +228,19 @@ impl Compactor {
         stale > (live + live / 2).max(NEGLIGIBLE)
     }
 
-    /// Compacts the whole log within the budget of the options, and reports progress.
+    /// Compacts the whole log within the configured I/O budget, and reports its progress.
     pub fn run_full(&self, progress: &mut dyn FnMut(Progress)) -> Result<Compacted> {
         self.log_end.lock().retire_active_if_used();
         self.syncer.seal_filled()?;
         let first = self.compact_all(progress)?;
-        // Tombstones that were needed for older segments can now be dropped.
+        // A second pass can drop the tombstones that were only needed for the segments just
+        // removed.
         self.maintenance.lock().seal(&self.segments)?;
         let second = self.compact_all(progress)?;
         self.free_removed_files();
         let third = self.shrink_all(progress)?;
         let fourth = Gathering::run_full(self, progress)?;
-        // If there is too little space, the reserve is restored later.
+        // If this fails for lack of space, the disk reserve is restored later.
         let _ = self.segments.restore_reserve(0);
         let passes = [first, second, third, fourth];
         Ok(Compacted {
@@ -237,8 +249,8 @@ impl Compactor {
         })
     }
 
-    /// Rewrites all current segments with stale data. Skips those that need more disk space than
-    /// there is.
+    /// Rewrites every existing segment that contains stale data, skipping those for which there is
+    /// not enough disk space.
     fn compact_all(&self, progress: &mut dyn FnMut(Progress)) -> Result<Compacted> {
         let mut survivors = self.maintenance.lock();
         self.count_originals_as_stale();
@@ -263,27 +275,31 @@ impl Compactor {
             state.done += length;
             drop((survey, victim));
             if self.lacks_space() && !self.await_removed_files() {
-                // A reader keeps the old files, so further copies would only fill the disk.
+                // A reader is keeping the removed files alive, so further copies would only fill
+                // the disk.
                 break;
             }
         }
         full.filter(|_| done.segments == 0).map_or(Ok(done), Err)
     }
 
-    /// Lets compaction free the records that have copies. The caller holds the maintenance lock.
+    /// Marks records that have been copied elsewhere as stale, so that compaction can reclaim them.
+    /// The caller must hold the maintenance lock.
     fn count_originals_as_stale(&self) {
         self.segments.all().iter().for_each(|segment| segment.count_originals_as_stale());
     }
 
-    /// A checkpoint cannot wait until the end of long work, because the log keeps growing, and with
-    /// it the time of the next opening. If the disk is full, this work may free the space for it.
+    /// Writes a checkpoint if one becomes due during a long compaction. Postponing it would let the
+    /// startup time grow with the log. A full disk is not an error, because the compaction may yet
+    /// free enough space.
     fn checkpoint_if_due(&self, survivors: &mut Survivors, effort: Effort) -> Result<()> {
         if self.options.maintenance != Maintenance::Background {
             return Ok(());
         }
         if self.checkpointer.is_due() {
             unless_full(match effort {
-                // This work makes many checkpoints due. Slow ones would take most of its time.
+                // Defragmentation and compression trigger many checkpoints, which would dominate
+                // their running time at the usual slow rate.
                 Effort::Gather | Effort::Shrink => {
                     self.checkpointer.write_throttled(survivors, self.throttle(effort))
                 }
@@ -294,8 +310,8 @@ impl Compactor {
         Ok(())
     }
 
-    /// The throttle for compaction. With little to do, it yields to all other threads. The more
-    /// stale data there is, the less it yields.
+    /// Creates the throttle for a compaction run. Compaction yields to all other threads when it
+    /// has little to do, and yields less as stale data accumulates.
     fn throttle(&self, effort: Effort) -> Throttle<'_> {
         let survey = Survey::of(&self.segments);
         let total = survey.records_length();
@@ -312,9 +328,10 @@ impl Compactor {
             .yielding(yielding)
     }
 
-    /// Whether the disk is so full that compaction should free what it can.
+    /// Returns whether the disk is so full that compaction should reclaim whatever it can.
     pub fn lacks_space(&self) -> bool {
-        // Leaders of replicated logs already refuse writes if the disks are tight.
+        // With replication, start one level earlier, because leaders already reject writes at
+        // `Fullness::Tight`.
         let is_early = self.saves_space() && self.replicas.in_use();
         self.segments.reserve.look() >= if is_early { Fullness::Nearly } else { Fullness::Tight }
     }
@@ -324,7 +341,8 @@ impl Compactor {
     }
 }
 
-/// 0 at the point where compaction starts, 1 when half of the log is stale.
+/// Returns the urgency of compaction, which rises from 0 at the compaction trigger to 1 when half
+/// of the log is stale.
 fn urgency(stale: u64, total: u64, trigger: u8) -> f64 {
     let share = stale as f64 / total.max(1) as f64;
     let trigger = f64::from(trigger) / 100.0;

@@ -1,18 +1,20 @@
-//! Compressed values. Compaction compresses each value alone, with the dictionary of its segment. So
-//! a read needs only the record and memory.
+//! Dictionary compression of values.
+//!
+//! Compaction compresses each value individually, using the dictionary of its output segment.
+//! Dictionaries are kept in memory, so a read only has to fetch a single record.
 //!
 //! ```text
 //!  survivors  │ header │ dictionary │ dictionary │ a, compressed │ b │ c, compressed │ …
 //! ```
 //!
-//! [`dictionary`] has the two copies on disk, and `codec` is zstd. `compaction::compressor` decides
-//! what is compressed.
+//! [`dictionary`] manages the two on-disk copies of a dictionary, `codec` wraps zstd, and
+//! `compaction::compressor` decides what to compress.
 //!
 //! # Invariants
-//! - Only segments of survivors have a dictionary. It precedes all other records, so it remains
-//!   when a torn tail or a full disk truncates the segment.
-//! - The manifest has its flag for compression before such a segment is created.
-//! - The checksum of a record covers the compressed bytes, and is checked before zstd reads them.
+//! - Only segments written by compaction have a dictionary. It precedes all other records, so it
+//!   survives when the segment is truncated because of a torn tail or a full disk.
+//! - The compression flag is set in the manifest before such a segment is created.
+//! - A record's checksum covers the compressed bytes, and is verified before zstd reads them.
 
 #[cfg_attr(feature = "zstd", path = "compression/zstd.rs")]
 #[cfg_attr(not(feature = "zstd"), path = "compression/without_zstd.rs")]
@@ -23,10 +25,11 @@ pub use self::codec::{Encoder, IS_AVAILABLE, train};
 pub use self::dictionary::Dictionary;
 use crate::error::{Error, Result};
 
-/// Fails in a build that can neither write nor read compressed values.
+/// Checks that this build supports compressed values.
 ///
 /// # Errors
-/// [`Error::InvalidOption`], which names `user` as what needs them.
+/// Returns [`Error::InvalidOption`] if it does not. The message names `user` as the reason that
+/// compression is required.
 pub fn require(user: &str) -> Result<()> {
     IS_AVAILABLE.then_some(()).ok_or_else(|| Error::InvalidOption {
         name: "zstd, a Cargo feature of aryavarth,",

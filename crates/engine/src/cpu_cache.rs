@@ -1,13 +1,13 @@
 //! Loads memory into the CPU cache before it is needed.
 
-/// Bytes of a cache line.
+/// Size of a cache line in bytes.
 const LINE: usize = 64;
-/// Lines that are loaded: enough for most records.
+/// Number of cache lines to prefetch, which is enough for most records.
 const LINES: usize = 3;
 /// Bytes that [`prefetch`] loads.
 pub const PREFETCHED_BYTES: usize = LINES * LINE;
 
-/// Starts to load the first 192 bytes, and does not wait for them.
+/// Starts loading the first 192 bytes into the CPU cache, without waiting for them.
 #[inline]
 pub fn prefetch(bytes: &[u8]) {
     bytes.iter().step_by(LINE).take(LINES).for_each(|byte| {
@@ -15,18 +15,19 @@ pub fn prefetch(bytes: &[u8]) {
     });
 }
 
-/// As [`prefetch`], for as many bytes as a block of elements has.
+/// Prefetches like [`prefetch`], but enough bytes for a whole block of collection elements.
 #[inline]
 pub fn prefetch_block(bytes: &[u8]) {
     bytes.chunks(PREFETCHED_BYTES).take(3).for_each(prefetch);
 }
 
-/// Starts to load the line in which a value begins. Where that has no instruction, calls `load`.
+/// Prefetches the cache line that contains `start`. On targets without a prefetch instruction,
+/// calls `load` instead.
 #[cfg(all(target_arch = "x86_64", not(miri)))]
 #[inline]
 pub fn prefetch_line<T>(start: &T, _load: impl FnOnce()) {
     use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-    // SAFETY: it needs SSE, which every x86-64 CPU has.
+    // SAFETY: `_mm_prefetch` only requires SSE, which every x86-64 CPU supports.
     unsafe { _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(start).cast()) }
 }
 

@@ -1,4 +1,4 @@
-//! The error type of the engine. The documentation of each variant says what to do.
+//! The engine's error type. The documentation of each variant explains how to recover from it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,28 +7,28 @@ use std::{fmt, io};
 use crate::names::is_store_folder;
 use crate::store::Entry;
 
-/// The result of the methods of a store.
+/// The result type returned by store operations.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Why an operation failed.
+/// An error returned by a store operation.
 ///
-/// A write that returned an error did not happen and will not appear later, unless
+/// A write that returns an error has not taken effect and will not appear later, unless
 /// [`is_outcome_unknown`](Error::is_outcome_unknown) is true.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The operating system refused an operation on a file. Fix what `source` names and retry.
+    /// A file operation failed. Fix the cause given in `source` and retry.
     #[error("cannot {operation} {path}: {source}")]
     Io {
-        /// The operation, as a verb.
+        /// The operation that failed, as a verb such as "open" or "sync".
         operation: &'static str,
-        /// The file.
+        /// The file on which the operation failed.
         path: PathBuf,
-        /// The error of the operating system.
+        /// The underlying operating system error.
         source: SharedIoError,
     },
-    /// Data on disk is not what was written. Restore the file from a backup, or save the intact
-    /// data with `aryavarth export --skip-damaged`. `aryavarth verify` lists all corruption.
+    /// Data on disk is corrupt. Restore the file from a backup, or save the intact data with
+    /// `aryavarth export --skip-damaged`. `aryavarth verify` lists all corruption.
     #[error(
         "corruption in {path} at offset {offset}: {detail}; run `aryavarth --dir {store} verify` for the full \
          list, restore the file from a backup, or save the rest with \
@@ -36,11 +36,11 @@ pub enum Error {
         store = store_argument(.path)
     )]
     Corrupt {
-        /// The file.
+        /// The file that contains the corruption.
         path: PathBuf,
-        /// Offset in the file in bytes.
+        /// The byte offset of the corruption in the file.
         offset: u64,
-        /// Description of the error.
+        /// A description of what is wrong with the data.
         detail: String,
     },
     /// Another process has the store open. Stop it, or use another directory.
@@ -48,52 +48,52 @@ pub enum Error {
     Locked {
         /// The store's directory.
         path: PathBuf,
-        /// The id of that process, if it is known.
+        /// The ID of the process that holds the lock, if known.
         pid: Option<u32>,
     },
     /// The calling thread is exporting, verifying or compacting the store, so the call would
     /// deadlock. Finish that first, or use another thread.
     #[error("this thread is exporting, verifying or compacting the store: finish that first")]
     Busy,
-    /// The directory has no store, and the options do not allow creating one.
+    /// The directory contains no store, and the options do not allow creating one.
     #[error("no store in {path}; check the directory")]
     NoStore {
-        /// The directory.
+        /// The directory in which a store was expected.
         path: PathBuf,
     },
     /// The directory already contains files. Use a new directory.
     #[error("{path} is not empty; choose a new directory")]
     NotEmpty {
-        /// The directory.
+        /// The directory that is not empty.
         path: PathBuf,
     },
-    /// The folder for the store's files has files of another program. Choose another directory for
-    /// the store, or move these files.
+    /// The store's data folder contains files that belong to another program. Choose another
+    /// directory for the store, or move those files.
     #[error(
         "{path} has files that do not belong to a store: {}; choose another directory for the store, \
          or move these files",
         listed(.files)
     )]
     ForeignFiles {
-        /// The folder.
+        /// The folder that contains the unrecognized files.
         path: PathBuf,
-        /// The names of the files.
+        /// The names of the unrecognized files.
         files: Vec<String>,
     },
-    /// The directory has a store in `segments`, and an older one in `logs`. Move one of the folders
-    /// to another directory, where it is a store of its own.
+    /// The directory contains a store in `segments` and an older one in `logs`. Move one of these
+    /// folders to another directory, where it can be opened as a separate store.
     #[error(
         "{path} has two stores, one in `segments` and an older one in `logs`; move one of these \
          folders to another directory"
     )]
     TwoStores {
-        /// The directory.
+        /// The directory that contains both stores.
         path: PathBuf,
     },
-    /// The directory contains an interrupted copy, and no store. Make the copy again.
+    /// The directory contains an interrupted copy rather than a usable store. Make the copy again.
     #[error("{path} holds a copy that was interrupted: remove {path} and copy again")]
     UnfinishedCopy {
-        /// The directory.
+        /// The directory that contains the incomplete copy.
         path: PathBuf,
     },
     /// The disk is too small for a backup or a restored store. Use another disk, or free space on
@@ -107,50 +107,50 @@ pub enum Error {
         path: PathBuf,
         /// The size of the copy in bytes.
         needed: u64,
-        /// Free bytes on the disk of the directory.
+        /// The free space on the target disk, in bytes.
         free: u64,
     },
     /// A newer release wrote this file. Use that release.
     #[error("{path} has format version {version}, newer than this build's; use a newer release")]
     NewerFormat {
-        /// The file.
+        /// The file whose format is not supported.
         path: PathBuf,
-        /// Its version.
+        /// The format version of the file.
         version: u32,
     },
-    /// A key, value or batch is too long. Change the request.
+    /// A key, value or batch is outside the size limits. Change the request to fit them.
     #[error("{what} is {actual} bytes; allowed: {minimum} to {maximum}")]
     TooLarge {
-        /// What is too long, such as "key", "value" or "batch".
+        /// The item that violates the limit, such as "key", "value" or "batch".
         what: &'static str,
-        /// Its size in bytes.
+        /// The actual size in bytes.
         actual: u64,
-        /// The minimum.
+        /// The smallest allowed size in bytes.
         minimum: u64,
-        /// The maximum.
+        /// The largest allowed size in bytes.
         maximum: u64,
     },
-    /// A condition of the batch does not hold, so nothing was written. Decide again with the current
-    /// entry.
+    /// A precondition of the batch does not hold, so nothing was written. Use the current entry to
+    /// decide whether to retry.
     #[error("the condition on key \"{}\" does not hold: nothing was written", shown(.key))]
     Mismatch {
-        /// The key.
+        /// The key whose precondition failed.
         key: Vec<u8>,
-        /// Its current entry, or `None` if it has no value.
+        /// The key's current entry, or `None` if the key does not exist.
         current: Option<Box<Entry>>,
     },
-    /// The keyspace exists, and has another kind. The kind of a keyspace never changes.
+    /// The keyspace already exists with a different kind. The kind of a keyspace cannot be changed.
     #[error("keyspace \"{name}\" is {actual}, not {expected}")]
     KeyspaceKind {
         /// The name of the keyspace.
         name: String,
-        /// Its kind.
+        /// The kind of the existing keyspace.
         actual: crate::KeyspaceKind,
-        /// The kind that was asked for.
+        /// The kind that the caller requested.
         expected: crate::KeyspaceKind,
     },
-    /// The keyspace was first opened with other types. Use these, or convert its entries and call
-    /// [`forget_types`](crate::Keyspace::forget_types).
+    /// The keyspace was first opened with different key or value types. Use those types, or convert
+    /// its entries and call [`forget_types`](crate::Keyspace::forget_types).
     #[error(
         "keyspace \"{name}\" has the types {actual}, not {expected}; open it with its types, or convert \
          its entries and call `forget_types`"
@@ -158,15 +158,16 @@ pub enum Error {
     KeyspaceTypes {
         /// The name of the keyspace.
         name: String,
-        /// Its types.
+        /// The types recorded for the keyspace.
         actual: Box<crate::KeyspaceTypes>,
-        /// The types that were asked for.
+        /// The types that the caller requested.
         expected: Box<crate::KeyspaceTypes>,
     },
-    /// A keyspace of this kind cannot do that. For example, only ordered ones have ranges.
+    /// This kind of keyspace does not support the operation. For example, only ordered keyspaces
+    /// support ranges.
     #[error("this works only in a keyspace that is {needed}")]
     WrongKind {
-        /// The kind that can do it.
+        /// The kind of keyspace that the operation requires.
         needed: crate::KeyspaceKind,
     },
     /// The keyspace was dropped.
@@ -175,23 +176,23 @@ pub enum Error {
         /// The number of the keyspace.
         number: crate::KeyspaceNumber,
     },
-    /// The default keyspace cannot be dropped. [Clear](crate::Keyspace::clear) it.
+    /// The default keyspace cannot be dropped. [Clear](crate::Keyspace::clear) it instead.
     #[error("the default keyspace cannot be dropped; clear it")]
     DefaultKeyspace,
-    /// An entry of a [`TypedKeyspace`](crate::TypedKeyspace) has a key or a value of another type. Use
-    /// the types with which it was written.
+    /// The key or value of an entry cannot be decoded with the types of the
+    /// [`TypedKeyspace`](crate::TypedKeyspace). Use the types that it was written with.
     #[error("the entry of key \"{}\" was not written with the types of the keyspace", shown(.key))]
     WrongType {
-        /// The bytes of the key.
+        /// The raw key of the entry that could not be decoded.
         key: Vec<u8>,
     },
-    /// All numbers for keyspaces are in use. Drop some keyspaces, and compact the store.
+    /// All keyspace numbers are in use. Drop some keyspaces and compact the store.
     #[error("the store has {maximum} keyspaces, the maximum; drop some, and compact the store")]
     TooManyKeyspaces {
-        /// The maximum.
+        /// The maximum number of keyspaces.
         maximum: u64,
     },
-    /// The index of an ordered keyspace can take no new key: it has about 4 billion keys, or uses
+    /// The index of an ordered keyspace is full, because it contains about 4 billion keys or uses
     /// nearly 128 GiB of memory. Remove some keys, or add new ones to another keyspace.
     #[error(
         "the index of ordered keyspace {number} is full: nothing was written; remove some of its keys, \
@@ -204,14 +205,15 @@ pub enum Error {
     /// An option is outside its limits. Change the option.
     #[error("option {name} is {value}; allowed: {allowed}")]
     InvalidOption {
-        /// The option.
+        /// The name of the invalid option.
         name: &'static str,
-        /// Its value.
+        /// The value that was rejected.
         value: String,
-        /// The allowed values.
+        /// A description of the allowed values.
         allowed: String,
     },
-    /// The disk is full. Reads and removes still work. Writes work again once there is space.
+    /// The disk is full. Reads and removals still work, and other writes succeed again once space
+    /// is available.
     #[error(
         "the disk of {path} is full: the write was refused, nothing was lost; \
          free space on the disk, or remove keys and compact, and try again"
@@ -224,7 +226,7 @@ pub enum Error {
     /// Repair the disk and reopen the store.
     #[error("the store takes no writes since an earlier failure ({cause}); fix it and reopen")]
     Fenced {
-        /// The first failure.
+        /// A description of the failure that first stopped writes.
         cause: String,
     },
     /// The store was opened with [`StoreAccess::ReadOnly`](crate::StoreAccess). Open it for writing.
@@ -233,8 +235,8 @@ pub enum Error {
         /// The store's directory.
         path: PathBuf,
     },
-    /// The store has the old format KVS1 and was opened read-only. Open it for writing once, which
-    /// converts it.
+    /// The store uses the legacy KVS1 format, which cannot be opened read-only. Open it for writing
+    /// once to convert it.
     #[cfg_attr(not(feature = "server"), doc(hidden))]
     #[error(
         "the store in {path} has the old format KVS1, which cannot be opened read-only; \
@@ -247,34 +249,35 @@ pub enum Error {
     /// It is not known whether the write is durable. Reopen the store and check.
     #[error("outcome unknown: the write was appended but {cause}; reopen the store and check")]
     OutcomeUnknown {
-        /// What failed.
+        /// A description of what failed after the write was appended.
         cause: String,
     },
     /// This node has no replica of the shard. Ask a node that has one.
     #[cfg_attr(not(feature = "server"), doc(hidden))]
     #[error("this node has no replica of shard {shard}")]
     NoReplica {
-        /// The shard.
+        /// The shard that was requested.
         shard: crate::ids::ShardId,
     },
-    /// A read would have waited for the disk, which its thread has refused. Fetch the misses on another
-    /// thread, and read again.
+    /// The read would block on the disk, which the calling thread has disallowed. Fetch the missing
+    /// records on another thread, and retry.
     #[cfg_attr(not(feature = "server"), doc(hidden))]
     #[error("the record is not in memory")]
     NotInMemory,
-    /// A record is longer than its thread has allowed, and was not read. Read it on another thread.
+    /// The record was not read because it exceeds the size limit set for the calling thread. Read
+    /// it on another thread.
     #[cfg_attr(not(feature = "server"), doc(hidden))]
     #[error("the record is too long for this thread")]
     LongRecord,
     /// The store was closed by [`close`](crate::KvStore::close). Open it again.
     #[error("the store is closed")]
     Closed,
-    /// The snapshot exceeded the limits for time, disk space or memory of
-    /// [`Options`](crate::Options), or the disk is full. Take a new one.
+    /// The snapshot was invalidated because it exceeded a time, disk space or memory limit in
+    /// [`Options`](crate::Options), or because the disk is full. Take a new one.
     #[error("the snapshot ended, because it exceeded a limit or the disk is full; take a new one")]
     SnapshotEnded,
-    /// The log no longer has some [changes](crate::KvStore::changes), or the position belongs to another
-    /// store. Read all keys again.
+    /// Some of the requested [changes](crate::KvStore::changes) are no longer in the log, or the
+    /// position belongs to another store. Resynchronize by reading all keys.
     #[error(
         "the changes after {after} are not in the log; read all keys again, and continue after {resumes_after}"
     )]
@@ -284,29 +287,30 @@ pub enum Error {
         /// The iterator continues after this change.
         resumes_after: crate::Sequence,
     },
-    /// Another write has changed what a [transaction](crate::KvStore::transaction) has read. It is
-    /// repeated when its closure returns.
+    /// A concurrent write modified data that a [transaction](crate::KvStore::transaction) has read.
+    /// The transaction is retried when its closure returns.
     #[error("another write has changed what the transaction has read")]
     Conflict,
-    /// The closure of a [transaction](crate::KvStore::transaction) has written to its store directly, or
-    /// begun another transaction. Use the methods of its [`Transaction`](crate::Transaction).
+    /// The closure of a [transaction](crate::KvStore::transaction) tried to write directly to the
+    /// store or to start a nested transaction. Use the methods of its
+    /// [`Transaction`](crate::Transaction) instead.
     #[error(
         "this thread is inside a transaction of the store: nothing was written; write through the \
          transaction, for example with `tx.set`"
     )]
     InTransaction,
-    /// The keyspace belongs to another store. Use a keyspace of this one.
+    /// The keyspace handle was opened from a different store than the one it was passed to.
     #[error("the keyspace belongs to another store")]
     OtherStore,
     /// A line of a KVS1 log is malformed. Correct or remove the line.
     #[cfg_attr(not(feature = "server"), doc(hidden))]
     #[error("{path} line {line} is not a KVS1 record: {detail}; correct or remove the line")]
     Kvs1 {
-        /// The file.
+        /// The log file that contains the malformed line.
         path: PathBuf,
-        /// Line number, from 1.
+        /// The line number, starting at 1.
         line: u64,
-        /// Description of the error.
+        /// A description of what is wrong with the line.
         detail: String,
     },
 }
@@ -315,7 +319,7 @@ fn holder(pid: Option<u32>) -> String {
     pid.map_or_else(|| "another process".to_owned(), |pid| format!("process {pid}"))
 }
 
-/// The first names of a list.
+/// Formats the first few names of a list, followed by a count of the rest.
 fn listed(names: &[String]) -> String {
     const MOST: usize = 5;
     let first = names[..names.len().min(MOST)].join(", ");
@@ -325,14 +329,14 @@ fn listed(names: &[String]) -> String {
     }
 }
 
-/// The start of a key, with escapes for bytes that are not printable.
+/// Formats a key for an error message, truncating it and escaping unprintable bytes.
 fn shown(key: &[u8]) -> String {
     const LONGEST: usize = 64;
     let start = key[..key.len().min(LONGEST)].escape_ascii();
     if key.len() > LONGEST { format!("{start}…") } else { start.to_string() }
 }
 
-/// The directory of the store that `file` belongs to, quoted for a shell.
+/// Returns the directory of the store that contains `file`, quoted for use in a shell command.
 fn store_argument(file: &Path) -> String {
     let directory = file.parent().unwrap_or(file);
     let store = if is_store_folder(directory) { directory.parent() } else { Some(directory) };
@@ -371,7 +375,7 @@ impl std::error::Error for SharedIoError {
 }
 
 impl SharedIoError {
-    /// The kind of the I/O error.
+    /// Returns the kind of the underlying I/O error.
     pub fn kind(&self) -> io::ErrorKind {
         self.0.kind()
     }
@@ -390,7 +394,7 @@ impl Error {
         Error::Corrupt { path: path.to_owned(), offset, detail: detail.into() }
     }
 
-    /// What is wrong and where, without advice.
+    /// Describes the error and its location, omitting the recovery advice for corruption.
     pub fn place(&self) -> String {
         match self {
             Error::Corrupt { path, offset, detail } => {
@@ -400,20 +404,20 @@ impl Error {
         }
     }
 
-    /// Whether data on disk is corrupt.
+    /// Returns whether the error indicates corrupt data on disk.
     pub fn is_corruption(&self) -> bool {
         matches!(self, Error::Corrupt { .. } | Error::Kvs1 { .. })
     }
 
-    /// Whether the device cannot read data that was written, because of a bad sector or a failure
+    /// Returns whether the device failed to read stored data, because of a bad sector or a failure
     /// of the whole device.
     pub fn is_unreadable(&self) -> bool {
         matches!(self, Error::Io { operation: "read", source, .. }
             if source.0.raw_os_error() == Some(libc::EIO))
     }
 
-    /// Whether the operating system denied access to a file: the user lacks the permission, or the
-    /// file system is read-only.
+    /// Returns whether access to a file was denied, because of missing permissions or a read-only
+    /// file system.
     pub fn is_access_refused(&self) -> bool {
         matches!(self, Error::Io { source, .. } if matches!(
             source.kind(),
@@ -421,19 +425,21 @@ impl Error {
         ))
     }
 
-    /// Whether a file no longer exists.
+    /// Returns whether the error was caused by a missing file.
     pub(crate) fn is_gone(&self) -> bool {
         matches!(self, Error::Io { source, .. } if source.0.kind() == io::ErrorKind::NotFound)
     }
 
-    /// Whether the write may appear later. After any other error it will not.
+    /// Returns whether the failed write may still take effect. After any other error, it is
+    /// guaranteed not to.
     pub fn is_outcome_unknown(&self) -> bool {
         matches!(self, Error::OutcomeUnknown { .. })
     }
 }
 
 impl From<Error> for io::Error {
-    /// The kind is that of the I/O error, if there was one, or a similar one.
+    /// Converts the error, keeping the kind of an underlying I/O error and otherwise choosing the
+    /// closest kind.
     fn from(error: Error) -> io::Error {
         let kind = match &error {
             Error::Io { source, .. } => source.kind(),
@@ -452,7 +458,7 @@ impl From<Error> for io::Error {
     }
 }
 
-/// Ignores a full disk, for optional work that only speeds up a later opening.
+/// Ignores a disk-full error, for optional work such as speeding up the next startup.
 pub(crate) fn unless_full(outcome: Result<()>) -> Result<()> {
     match outcome {
         Err(Error::DiskFull { .. }) => Ok(()),
@@ -460,7 +466,7 @@ pub(crate) fn unless_full(outcome: Result<()>) -> Result<()> {
     }
 }
 
-/// Ignores corrupt and unreadable data, for work that is optional.
+/// Ignores errors caused by corrupt or unreadable data, for optional work.
 pub(crate) fn unless_unreadable(outcome: Result<()>) -> Result<()> {
     match outcome {
         Err(error) if error.is_corruption() || error.is_unreadable() => Ok(()),

@@ -1,11 +1,13 @@
-//! Removes expired keys from the index, so that they are not counted.
+//! Removes expired keys from the index, so that they no longer count toward the number of keys.
 //!
-//! Nothing is written for that. The expired record serves as its own tombstone until compaction
-//! drops it. Reads do not depend on the removal: they check the expiry time of the record.
+//! Removal writes nothing to the log, because the expired record acts as its own tombstone until
+//! compaction drops it. Reads do not depend on removal either, because they check each record's
+//! expiry time.
 //!
-//! A key is removed about 100 ms after its deadline, because [`soon`] knows it. The *sweep* finds
-//! keys with later deadlines, and those that `soon` does not know. A pass over all keys of all
-//! keyspaces takes many rounds. It is skipped while no segment has a record that expires.
+//! Two mechanisms find expired keys. [`soon`] tracks keys with near deadlines, which are removed
+//! about 100 ms after they expire. A background *sweep* over all keyspaces picks up keys with later
+//! deadlines, and any that `soon` has missed. One pass of the sweep is spread over many maintenance
+//! rounds, and is skipped if no segment contains an expiring record.
 
 mod soon;
 mod watcher;
@@ -30,35 +32,36 @@ pub use soon::{ExpiringKey, ExpiringSoon};
 pub use watcher::DeadlineWatcher;
 use watcher::{Period, Watching};
 
-/// Parts swept in one round. A part is a table of a hashed keyspace, or some keys of an ordered one.
-/// The default keyspace has 64 times as many tables, each other one as many.
+/// Number of index parts swept per round, where a part is one hash table or a run of ordered keys.
+/// The default keyspace takes 64 rounds, and any other hashed keyspace takes one.
 const PARTS_A_ROUND: usize = 64;
-/// Number of keys in a part of an ordered keyspace.
+/// Number of keys of an ordered keyspace that are swept as one part.
 const KEYS_IN_PART: usize = 1024;
-/// Keys that a round of the first pass visits at least, so that a small store is swept at once when
-/// it is opened.
+/// Minimum number of keys visited per round in the first pass, so that a small store is swept
+/// completely right after startup.
 const KEYS_A_FIRST_ROUND: usize = 1 << 13;
-/// Maximum number of expired keys removed in one step. Writers may wait for it.
+/// Maximum number of expired keys removed in one step, which bounds how long writers may have to
+/// wait.
 const REMOVED_AT_ONCE: usize = 1 << 12;
 
 /// Removes expired keys from the indexes.
 pub struct Expirer {
     contents: Arc<Contents>,
-    /// Keys to remove soon.
+    /// The keys whose deadlines are near.
     pub soon: ExpiringSoon,
     pub watching: Watching,
-    /// Number of keys removed since the store was opened.
+    /// Number of expired keys removed since the store was opened.
     pub removed: AtomicU64,
 }
 
-/// The position of the sweep.
+/// The position of the incremental scan for expired keys.
 #[derive(Debug)]
 pub struct Sweep {
     keyspace: KeyspaceNumber,
-    /// The next table, or the rank of the next key.
+    /// The next table to sweep in a hashed keyspace, or the rank of the next key in an ordered one.
     next: u64,
     pass: Pass,
-    /// When this pass began.
+    /// The watcher period in which the current pass began.
     began_in: Period,
 }
 
@@ -80,7 +83,7 @@ impl Default for Sweep {
 }
 
 impl Sweep {
-    /// Sweeps the next parts, up to the end of the pass.
+    /// Runs one round of the sweep, stopping early if the pass is complete.
     pub fn step(&mut self, expirer: &Expirer) {
         if expirer.soon.is_paused() || !anything_expires(&expirer.contents.segments) {
             return;
@@ -121,7 +124,8 @@ impl Expirer {
         }
     }
 
-    /// Notes a key that is written with a deadline.
+    /// Reports a newly written deadline to the watcher, and schedules the key's removal if the
+    /// deadline is near.
     #[inline]
     pub fn note(&self, key: &[u8], change: &Change, deadline: UnixMillis) {
         self.watching.found(key, deadline);
@@ -145,7 +149,7 @@ impl Expirer {
         self.soon.note(deadline, key);
     }
 
-    /// Removes the keys whose deadlines passed a moment ago.
+    /// Removes the scheduled keys whose deadlines have passed.
     pub fn remove_due(&self) {
         if self.soon.is_paused() {
             return;
@@ -165,15 +169,16 @@ impl Expirer {
                 (ExpiringKey::Ordered { location, .. }, KeyIndex::Ordered(_)) => {
                     self.visit(keyspace, location, &guard);
                 }
-                // Another keyspace has got the number of a dropped one.
+                // The keyspace was dropped, and its number has been reused for one of a different
+                // kind.
                 _ => {}
             }
         }
     }
 
-    /// Removes all expired keys from the index. Returns their number.
+    /// Removes all expired keys from the index, and returns how many there were.
     pub fn sweep_all(&self) -> u64 {
-        // A read of the key reports corruption.
+        // Ignore corruption here, because it is reported when the affected key is read.
         let _ = blind::verify_all(&self.contents.segments, &self.contents.keyspaces);
         if !anything_expires(&self.contents.segments) {
             return 0;
@@ -194,7 +199,7 @@ impl Expirer {
         removed
     }
 
-    /// Removes the expired keys of a part, and notes those that expire soon.
+    /// Removes the expired keys in one part of an index, and schedules those that expire soon.
     fn sweep_part(&self, keyspace: &KeyspaceState, part: u64) -> Swept {
         let guard = pin();
         let number = keyspace.number;
@@ -216,14 +221,14 @@ impl Expirer {
                     swept.visit(self, keyspace, (key, location), &guard);
                 }
                 let end = part + KEYS_IN_PART as u64;
-                // The removed keys no longer count in the ranks of later ones.
+                // Removing keys has lowered the ranks of all later keys.
                 swept.next = (end < view.len()).then_some(end - swept.removed);
             }
         }
         swept
     }
 
-    /// Removes the key of a record from the index if it has expired and this is its newest record.
+    /// Removes a key from the index if the record at `location` is its newest one and has expired.
     fn visit(&self, keyspace: &KeyspaceState, location: Location, guard: &Guard) -> Visited {
         let Some(segment) = self.contents.segments.get(location, guard) else {
             return Visited::Lasting;
@@ -231,7 +236,7 @@ impl Expirer {
         if segment.usage().expiring == 0 {
             return Visited::Lasting;
         }
-        // A read of the key reports corruption.
+        // Ignore corruption here, because it is reported when the affected key is read.
         let read = segment.record(guard, location.offset(), |header, record| {
             if let Some(deadline) = record.expires_at {
                 self.watching.found(record.key, deadline);
@@ -256,19 +261,19 @@ impl Expirer {
     }
 }
 
-/// What a sweep of a part did.
+/// The result of sweeping one part of an index.
 #[derive(Default)]
 struct Swept {
-    /// Number of keys.
+    /// Number of keys examined.
     visited: usize,
-    /// Number of those that had expired.
+    /// Number of expired keys removed.
     removed: u64,
-    /// The next part. `None` if no keys are left.
+    /// The next part to sweep, or `None` at the end of the keyspace.
     next: Option<u64>,
 }
 
 impl Swept {
-    /// Visits a key, and notes it if it expires soon.
+    /// Removes a key if it has expired, or schedules its removal if it expires soon.
     fn visit(
         &mut self,
         expirer: &Expirer,
@@ -294,17 +299,17 @@ enum Visited {
     Lasting,
 }
 
-/// Records the clock, so that expired keys stay expired if the process is killed and the wall clock
-/// is set back.
+/// Saves the expiry clock in the manifest, so that expired keys stay expired even if the process is
+/// killed and the wall clock is set back.
 pub fn record_clock(segments: &Segments) {
     if anything_expires(segments) && segments.clock.pledge() {
-        // A full disk is retried in the next round. Any other failure raises the fence, which the
-        // next write reports.
+        // If the disk is full, the next round retries. Any other failure fences the store, which
+        // the next write reports.
         let _ = segments.save_manifest();
     }
 }
 
-/// Whether a live record may have an expiry time.
+/// Returns whether any live record may have an expiry time.
 pub fn anything_expires(segments: &Segments) -> bool {
     segments.all().iter().any(|segment| segment.usage().expiring > 0)
 }
@@ -324,7 +329,7 @@ mod tests {
         KvStore::open_with("/store", options).unwrap()
     }
 
-    /// Writes a key that lasts, and 1000 that expire at `deadline`.
+    /// Writes one persistent key and 1000 keys that expire at `deadline`.
     fn fill(keyspace: &Keyspace, deadline: UnixMillis) {
         let mut batch = WriteBatch::new();
         batch.set("lasting", "");
@@ -348,7 +353,7 @@ mod tests {
         let disk = SimDisk::new();
         let store = open(&disk, Maintenance::Manual);
         let ordered = store.keyspace("ordered", Keyspace::ordered()).unwrap();
-        // From now on, deadlines are noted.
+        // The first call enables the tracking of near deadlines.
         store.core().expirer.remove_due();
         for keyspace in [&*store, &ordered] {
             fill(keyspace, UnixMillis(store.now().0 + 300));

@@ -1,4 +1,4 @@
-//! Entry points for fuzzers. Not part of the public API.
+//! Entry points for fuzzers. They are not part of the public API.
 //!
 //! ```text
 //!  bytes ─▶ a decoder                                   record, manifest, kvs1_line
@@ -6,9 +6,10 @@
 //!  bytes ─▶ operations ─▶ store and map                 operations
 //! ```
 //!
-//! Random bytes seldom have a valid checksum. So for each file with a checksum, there is a target
-//! that corrects it after the change. No input may cause a panic or an endless loop. A corrupt
-//! store may lose values, but must never return a value that was not written under that key.
+//! Random bytes rarely have a valid checksum, so each checksummed file also has a target that
+//! recomputes the checksum after mutating it. No input may cause a panic or an infinite loop. A
+//! corrupt store may lose values, but must never return a value that was not written under that
+//! key.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -40,9 +41,9 @@ pub fn kvs1_line(bytes: &[u8]) -> bool {
     crate::kvs1::parse_line(bytes).is_ok()
 }
 
-// --- whole files ---
+// --- Targets that fuzz whole files ---
 
-/// Opens a directory with one KVS1 log of these bytes.
+/// Opens a directory that contains a single KVS1 log consisting of `bytes`.
 pub fn kvs1_log(bytes: &[u8]) {
     let disk = SimDisk::new();
     disk.put_file(&Path::new(DIRECTORY).join("logs/1.log"), bytes);
@@ -53,8 +54,8 @@ pub fn kvs1_log(bytes: &[u8]) {
     }
 }
 
-/// Changes bytes in the files of a store, then opens and reads it. Four bytes of input for each
-/// change: file, offset (two bytes), new byte.
+/// Corrupts the files of a store, then opens and reads it. Each mutation takes four bytes of input:
+/// one for the file, two for the offset, and the new value.
 pub fn corrupt_store(bytes: &[u8]) {
     let disk = sample();
     let files = disk.files();
@@ -69,7 +70,7 @@ pub fn corrupt_store(bytes: &[u8]) {
     look_at_all(&disk);
 }
 
-/// Writes these bytes after the valid records of the open segment.
+/// Appends `bytes` after the valid records of the open segment, then opens and reads the store.
 pub fn segment_tail(bytes: &[u8]) {
     let disk = sample();
     let path = open_segment(&disk);
@@ -80,7 +81,7 @@ pub fn segment_tail(bytes: &[u8]) {
     look_at_all(&disk);
 }
 
-/// Changes the manifest and corrects its checksum.
+/// Mutates the manifest, recomputes its checksum, and opens the store.
 pub fn manifest_file(bytes: &[u8]) {
     let disk = sample();
     let path = names().manifest();
@@ -93,7 +94,7 @@ pub fn manifest_file(bytes: &[u8]) {
     look_at_all(&disk);
 }
 
-/// Changes the checkpoint, corrects its checksums, and opens the store.
+/// Mutates the checkpoint, recomputes its checksums, and opens the store.
 pub fn checkpoint_file(bytes: &[u8]) {
     let disk = sample();
     let path = names().checkpoint();
@@ -101,12 +102,14 @@ pub fn checkpoint_file(bytes: &[u8]) {
     change_each(&mut contents, bytes);
     correct_checksums(&mut contents);
     disk.put_file(&path, &contents);
-    // The content of the checkpoint is then trusted. Keys may be wrong, but nothing may panic.
+    // A checkpoint with valid checksums is trusted, so the set of keys may be wrong, but nothing
+    // may panic.
     let Ok(store) = KvStore::open_with(DIRECTORY, options(&disk)) else { return };
     check_values(&store);
 }
 
-/// Three bytes of input for each change: offset (two bytes), new byte.
+/// Mutates `contents`. Each mutation takes three bytes of input: two for the offset, and the new
+/// value.
 fn change_each(contents: &mut [u8], bytes: &[u8]) {
     for change in bytes.chunks_exact(3) {
         let offset = usize::from(u16::from_le_bytes([change[0], change[1]])) % contents.len();
@@ -114,7 +117,7 @@ fn change_each(contents: &mut [u8], bytes: &[u8]) {
     }
 }
 
-/// Corrects the checksums of a checkpoint, as far as its structure is intact.
+/// Recomputes the checksums of a checkpoint, as far as its structure is intact.
 fn correct_checksums(contents: &mut [u8]) {
     let u32_at = |contents: &[u8], at: usize| {
         contents
@@ -154,7 +157,7 @@ fn options(disk: &SimDisk) -> Options {
     Options::tiny().durability(Durability::Os).disk(Arc::new(disk.clone()))
 }
 
-/// A disk with a store that has all kinds of records and files, as a killed process left it.
+/// Returns a crash image of a store that contains every kind of record and file.
 fn sample() -> SimDisk {
     static SAMPLE: OnceLock<SimDisk> = OnceLock::new();
     let disk = SAMPLE.get_or_init(|| {
@@ -183,7 +186,7 @@ fn fill(disk: &SimDisk) -> crate::Result<()> {
     store.write(&batch).map(|_| ())
 }
 
-/// A value that contains its key.
+/// Returns a value that starts with its key, so that misplaced values can be detected.
 fn value(key: &str, round: u32) -> String {
     format!("{key}: round {round}, {}", "v".repeat(40 * round as usize))
 }
@@ -194,7 +197,7 @@ fn open_segment(disk: &SimDisk) -> PathBuf {
     newest.expect("the sample has segments")
 }
 
-/// The start of the zeros at the end, rounded up to the next place for a record.
+/// Returns the offset of the trailing zeros, rounded up to the record alignment.
 fn tail(contents: &[u8]) -> usize {
     let used = contents.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     used.next_multiple_of(8)
@@ -224,10 +227,10 @@ fn check_values(store: &KvStore) {
     }
 }
 
-// --- operations ---
+// --- Comparison against a model ---
 
-/// Applies random operations to a store and to a map, and compares them. Three bytes of input for
-/// each operation: kind, key, value.
+/// Applies the same operations to a store and to a map, and compares the results. Each operation
+/// takes three bytes of input, for its kind, key and value.
 pub fn operations(bytes: &[u8]) {
     let mut disk = SimDisk::with_seed(3);
     let mut map = BTreeMap::new();
@@ -275,11 +278,11 @@ pub fn operations(bytes: &[u8]) {
 
 // --- random input without a fuzzer ---
 
-/// Calls a target `times` times with up to `most` random bytes, and fifty times as often with
+/// Calls `target` with `times` random inputs of up to `most` bytes, or fifty times as many with
 /// `ARYAVARTH_EXHAUSTIVE=1`. The seeds are fixed, so failures are reproducible.
 ///
 /// # Panics
-/// If the target panics. The message contains the seed.
+/// Panics if the target does, with the seed in the message.
 pub fn feed(times: u64, most: usize, target: impl Fn(&[u8])) {
     let factor = if std::env::var_os("ARYAVARTH_EXHAUSTIVE").is_some() { 50 } else { 1 };
     for seed in 1..=times * factor {

@@ -1,4 +1,4 @@
-//! Newtypes for ids, sequences and positions, so that they cannot be confused.
+//! Newtypes that keep IDs, sequence numbers and positions from being mixed up.
 
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -8,17 +8,17 @@ use crate::limits::{MAX_LIVE_SEGMENTS, MAX_SEGMENT_SIZE};
 /// Records start at multiples of this many bytes.
 pub const ALIGNMENT: u64 = 8;
 
-/// Rounds `bytes` up to the next place where a record can start.
+/// Rounds `bytes` up to the record alignment.
 pub const fn align(bytes: u64) -> u64 {
     bytes.div_ceil(ALIGNMENT) * ALIGNMENT
 }
 
-/// The number of a segment file. Each new file gets the next number. No number is used twice.
+/// Identifies a segment file. IDs are assigned in increasing order and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SegmentId(pub u64);
 
 impl SegmentId {
-    /// The id after this one.
+    /// Returns the next segment ID.
     pub fn next(self) -> SegmentId {
         SegmentId(self.0 + 1)
     }
@@ -30,13 +30,13 @@ impl fmt::Display for SegmentId {
     }
 }
 
-/// The number of a write in the order of all writes of a store. It is also the version of the value
-/// written. The first write has sequence 1.
+/// The sequence number of a write, which orders all writes of a store and also serves as the
+/// version of the written value. The first write has sequence number 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Sequence(pub u64);
 
 impl Sequence {
-    /// The sequence after this one.
+    /// Returns the next sequence number.
     pub fn next(self) -> Sequence {
         Sequence(self.0 + 1)
     }
@@ -48,7 +48,7 @@ impl fmt::Display for Sequence {
     }
 }
 
-/// The shard a record belongs to. An embedded store has one, shard 0.
+/// Identifies the shard that a record belongs to. An embedded store only has shard 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShardId(pub u16);
 
@@ -58,7 +58,7 @@ impl fmt::Display for ShardId {
     }
 }
 
-/// The number of a keyspace, which each of its records has. The default keyspace has 0.
+/// The number that identifies a keyspace in each of its records. The default keyspace is number 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyspaceNumber(pub u16);
 
@@ -73,48 +73,50 @@ impl fmt::Display for KeyspaceNumber {
     }
 }
 
-/// A number of 4 bits that an application stores with a value, such as the type of the value. The
-/// store preserves it. In an ordered keyspace, keys with the tags 5 and 6 need 24 more bytes of memory.
+/// A 4-bit tag that an application stores alongside a value, for example to record its type. In an
+/// ordered keyspace, keys with tag 5 or 6 use an additional 24 bytes of memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ValueTag(u8);
 
 impl ValueTag {
-    /// The tag of values that are written without one: 0.
+    /// Tag 0, which values get when no tag is specified.
     pub const PLAIN: ValueTag = ValueTag(0);
-    /// In an ordered keyspace, an element of a collection. The index keeps the first 22 bytes of its key.
+    /// Marks a collection element in an ordered keyspace. The index stores the first 22 bytes of
+    /// its key.
     #[cfg_attr(not(feature = "server"), doc(hidden))]
     pub const ELEMENT: ValueTag = ValueTag(5);
-    /// As [`ELEMENT`](ValueTag::ELEMENT), for as many elements as the first byte of the value says.
+    /// Marks a block of collection elements, indexed like an [`ELEMENT`](ValueTag::ELEMENT). The
+    /// first byte of the value is the number of elements.
     #[cfg_attr(not(feature = "server"), doc(hidden))]
     pub const BLOCK: ValueTag = ValueTag(6);
-    /// The largest number of a tag.
+    /// The largest valid tag number.
     pub const MAX: u8 = 15;
 
-    /// The tag with this number.
+    /// Creates a tag from its number.
     ///
     /// # Panics
-    /// If `number` exceeds [`MAX`](ValueTag::MAX).
+    /// Panics if `number` exceeds [`MAX`](ValueTag::MAX).
     pub const fn new(number: u8) -> ValueTag {
         assert!(number <= ValueTag::MAX, "a tag has 4 bits");
         ValueTag(number)
     }
 
-    /// The number of the tag.
+    /// Returns the tag as a number.
     pub const fn number(self) -> u8 {
         self.0
     }
 }
 
-/// The term of a leader of a replicated log.
+/// A Raft leadership term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Term(pub u64);
 
-/// The position of an entry in its shard's replicated log, from 0.
+/// The zero-based position of an entry in its shard's replicated log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EntryIndex(pub u64);
 
 impl EntryIndex {
-    /// The next position.
+    /// Returns the index of the following entry.
     pub fn next(self) -> EntryIndex {
         EntryIndex(self.0 + 1)
     }
@@ -125,12 +127,12 @@ impl EntryIndex {
 pub struct EntryId {
     /// The term of the leader that created the entry.
     pub term: Term,
-    /// The position of the entry.
+    /// The position of the entry in the replicated log.
     pub index: EntryIndex,
 }
 
 impl EntryId {
-    /// The entry of `term` at `index`.
+    /// Creates an entry ID from a term and a log index.
     pub fn new(term: u64, index: u64) -> EntryId {
         EntryId { term: Term(term), index: EntryIndex(index) }
     }
@@ -142,12 +144,12 @@ impl fmt::Display for EntryId {
     }
 }
 
-/// A byte in the log: a segment and an offset in it.
+/// A position in the log, given as a segment and a byte offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position {
-    /// The segment.
+    /// The segment that contains the position.
     pub segment: SegmentId,
-    /// Bytes from the start of its file.
+    /// The byte offset from the start of the segment file.
     pub offset: u64,
 }
 
@@ -161,51 +163,53 @@ impl fmt::Display for Position {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SegmentSlot(pub u16);
 
-/// The place of a record in 40 bits: 16 bits of [`SegmentSlot`], and 24 bits of offset in units of
-/// 8 bytes.
+/// The location of a record, packed into 40 bits: a 16-bit [`SegmentSlot`] and a 24-bit offset in
+/// units of 8 bytes.
 ///
 /// [`Location::new`] never returns 0 or 1, because no record starts in the first 16 bytes of a
-/// segment. The index uses these two values for empty slots.
+/// segment. The index uses these two values to mark vacant slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Location(u64);
 
 impl Location {
-    /// Length in bits.
+    /// The width of a packed location in bits.
     pub const BITS: u32 = 40;
     const OFFSET_BITS: u32 = 24;
 
-    /// The location of the record at `offset` of the segment in `slot`.
+    /// Creates the location of the record at `offset` in the segment that occupies `slot`.
     ///
     /// # Panics
-    /// If `offset` is not aligned, exceeds the largest segment, or is inside a segment's header.
+    /// Panics if `offset` is unaligned, exceeds the maximum segment size, or is inside the segment
+    /// header.
     pub fn new(slot: SegmentSlot, offset: u64) -> Location {
         assert!(offset.is_multiple_of(ALIGNMENT) && offset >= 2 * ALIGNMENT);
         assert!(offset < MAX_SEGMENT_SIZE);
         Location((u64::from(slot.0) << Self::OFFSET_BITS) | (offset / ALIGNMENT))
     }
 
-    /// The same offset in the segment in `slot`. `None` if no record can start there.
+    /// Returns the location with the same offset in another segment slot, or `None` if no record
+    /// can start at that offset.
     pub fn in_slot(self, slot: SegmentSlot) -> Option<Location> {
         (self.offset() >= 2 * ALIGNMENT).then(|| Location::new(slot, self.offset()))
     }
 
-    /// The location that has these [`bits`](Location::bits).
+    /// Recreates a location from its [`bits`](Location::bits).
     pub fn from_bits(bits: u64) -> Location {
         debug_assert!(bits < 1 << Self::BITS);
         Location(bits)
     }
 
-    /// The location as a number, as the indexes store it.
+    /// Returns the packed representation that the indexes store.
     pub fn bits(self) -> u64 {
         self.0
     }
 
-    /// The segment's number in the index.
+    /// Returns the slot of the segment that contains the record.
     pub fn slot(self) -> SegmentSlot {
         SegmentSlot((self.0 >> Self::OFFSET_BITS) as u16)
     }
 
-    /// Offset in the segment's file, in bytes.
+    /// Returns the record's byte offset in its segment file.
     pub fn offset(self) -> u64 {
         (self.0 & ((1 << Self::OFFSET_BITS) - 1)) * ALIGNMENT
     }
@@ -218,7 +222,7 @@ const _: () = assert!(MAX_LIVE_SEGMENTS == 1 << (Location::BITS - Location::OFFS
 pub struct UnixMillis(pub u64);
 
 impl From<SystemTime> for UnixMillis {
-    /// Times before 1970 become 1970.
+    /// Converts a system time, clamping times before 1970 to the Unix epoch.
     fn from(time: SystemTime) -> UnixMillis {
         let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
         UnixMillis(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))

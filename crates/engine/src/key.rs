@@ -1,4 +1,4 @@
-//! Keys from numbers, strings and tuples, whose bytes have the same order.
+//! An order-preserving encoding of numbers, strings and tuples as keys.
 //!
 //! ```text
 //!  (7_u16, "ab", -1_i16)  ─▶  00 07 │ 61 62 00 00 │ 7f ff
@@ -7,9 +7,11 @@
 //!                             └ the most significant byte first
 //! ```
 
-/// A value that can be a key, or a part of one. In an [ordered](crate::Keyspace::ordered) keyspace,
-/// such keys have the order of the values: numbers by size, strings by their bytes, and tuples by
-/// their first part, then by the second. All keys that are compared must have the same type.
+/// A value that can be encoded as a key or as part of one.
+///
+/// The encoding preserves order, so an [ordered](crate::Keyspace::ordered) keyspace sorts numbers
+/// by value, strings by their bytes, and tuples lexicographically. Keys that are compared with each
+/// other must have the same type.
 ///
 /// ```
 /// # use aryavarth::{FromKey, Keyspace, KvStore, ToKey};
@@ -25,10 +27,10 @@
 /// # Ok::<(), aryavarth::Error>(())
 /// ```
 pub trait ToKey {
-    /// Adds the bytes to a key.
+    /// Appends the encoding of this value to `key`.
     fn add_to(&self, key: &mut Vec<u8>);
 
-    /// The bytes as a key.
+    /// Encodes this value as a complete key.
     fn to_key(&self) -> Vec<u8> {
         let mut key = Vec::new();
         self.add_to(&mut key);
@@ -36,15 +38,17 @@ pub trait ToKey {
     }
 }
 
-/// A value that can be read from a key that [`ToKey`] has written.
+/// A value that can be decoded from a key produced by [`ToKey`].
 pub trait FromKey: Sized {
-    /// The name that a [`TypedKeyspace`](crate::TypedKeyspace) records. Keep it when you rename the type.
+    /// Returns the type name that a [`TypedKeyspace`](crate::TypedKeyspace) stores. It must stay
+    /// the same if you rename the type.
     fn key_type() -> String;
 
-    /// Takes the value from the start of `rest`. `None` if it is not there.
+    /// Decodes a value from the front of `rest` and advances past it. Returns `None` if the
+    /// encoding is invalid.
     fn take_from(rest: &mut &[u8]) -> Option<Self>;
 
-    /// The value of a whole key. `None` if the key was not written from this type.
+    /// Decodes a complete key. Returns `None` if it is not a valid encoding of this type.
     fn from_key(key: &[u8]) -> Option<Self> {
         let mut rest = key;
         Self::take_from(&mut rest).filter(|_| rest.is_empty())
@@ -200,7 +204,7 @@ mod tests {
         ) {
             check(&one, &other);
             check(&one.1, &other.1);
-            // The same first part.
+            // Also compare tuples whose leading elements are equal.
             check(&one, &(one.0.clone(), one.1, other.2, other.3));
         }
     }

@@ -1,20 +1,20 @@
-//! Reads KVS1, the old format, to convert stores in place.
+//! Reads the legacy KVS1 format, so that old stores can be converted in place.
 //!
-//! A KVS1 store has the files `logs/1.log`, `logs/2.log`, …, which are replayed in the order of
-//! their numbers. Each line is a JSON object in one of two forms. The case of the command's name
-//! does not matter:
+//! A KVS1 store consists of the files `logs/1.log`, `logs/2.log`, …, which are replayed in numeric
+//! order. Each line is a JSON object in one of two forms, and command names are case-insensitive:
 //!
 //! ```text
 //! {"cmd":"Set","key":"name","value":"john"}      {"Set":{"key":"name","value":"john"}}
 //! {"cmd":"Remove","key":"name"}                  {"Remove":{"key":"name"}}      (or "rm")
 //! ```
 //!
-//! Invariants:
-//! - No line is skipped silently. A line that is not a command is [`Error::Kvs1`] with its number.
-//!   The only exception is an incomplete line at the end of the *last* log, as a crash leaves it.
-//!   The first line must begin with `{` even then: otherwise the file is not a KVS1 log.
-//! - A file is read in chunks of 1 MiB. At most one line and one chunk are in memory.
-//! - Logs are never changed. After a conversion they are moved to another directory.
+//! # Invariants
+//! - No line is skipped silently. A line that is not a command produces [`Error::Kvs1`] with its
+//!   line number. The only exception is an incomplete line at the end of the *last* log, as left by
+//!   a crash. Even then, a first line must begin with `{`, because the file is otherwise not a KVS1
+//!   log.
+//! - Files are read in chunks of 1 MiB, and at most one line and one chunk are in memory.
+//! - Logs are never modified. After conversion, they are moved to another directory.
 
 mod command;
 mod convert;
@@ -47,17 +47,17 @@ pub(crate) struct Kvs1Log {
     end: End,
 }
 
-/// A line of a log that is not blank.
+/// A non-blank line of a KVS1 log.
 pub(crate) struct Line<'a> {
-    /// Offset in the file in bytes.
+    /// The byte offset of the line in its file.
     pub(crate) offset: u64,
     /// The line without the newline.
     pub(crate) bytes: &'a [u8],
-    /// The command, or [`Error::Kvs1`].
+    /// The parsed command, or [`Error::Kvs1`] if the line is malformed.
     pub(crate) command: Result<Command>,
 }
 
-/// What the end of a log may look like.
+/// Whether a log is allowed to end with an incomplete line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     /// The last log: a crash may have truncated its last line.
@@ -66,16 +66,16 @@ enum End {
     Whole,
 }
 
-/// The KVS1 logs among the `files` of a store, in the order in which they are replayed. Empty if
-/// there are none.
+/// Returns the KVS1 logs among a store's `files`, in replay order.
 ///
-/// These are the files named `<number>.log` that are not segments. If there is a manifest, such a
-/// file may also be a segment whose creation was interrupted. A log that was already converted
-/// begins, after white space, with `{`. Any other file that must still be converted is corrupt, and
-/// must be reported.
+/// These are the files named `<number>.log` that are not segments. If a manifest exists, such a
+/// file may also be a segment whose creation was interrupted. After conversion, a log is recognized
+/// by `{` as its first non-whitespace byte. Before conversion, files that start differently are
+/// returned too, because they are corrupt and must be reported.
 ///
 /// # Errors
-/// [`Error::UnfinishedCopy`]; [`Error::Io`] if a file cannot be read.
+/// Returns [`Error::UnfinishedCopy`] if the files are left over from an interrupted copy, and
+/// [`Error::Io`] if a file cannot be read.
 pub(crate) fn logs(
     disk: &dyn Disk,
     names: &Names,
@@ -116,8 +116,8 @@ pub(crate) fn logs(
     Ok(logs)
 }
 
-/// Fails if the only logs in the directory are segments that were allocated but not written. Older
-/// releases copied files directly into `logs`, and left these when a copy was interrupted.
+/// Fails if the only logs in the directory are segments that were allocated but never written.
+/// Older releases copied files directly into `logs`, and left such files behind when interrupted.
 fn refuse_unwritten_segments(disk: &dyn Disk, names: &Names, entries: &[String]) -> Result<()> {
     let mut found = false;
     for name in entries {
@@ -133,23 +133,25 @@ fn refuse_unwritten_segments(disk: &dyn Disk, names: &Names, entries: &[String])
     if found { Err(Error::UnfinishedCopy { path: names.directory().to_owned() }) } else { Ok(()) }
 }
 
-/// The logs of a store that was not yet converted, or only in part. Empty if there are none.
+/// Returns the KVS1 logs of a store whose conversion has not started or not finished, and an empty
+/// list otherwise.
 ///
 /// # Errors
-/// As [`logs`], and those of reading the directory and the manifest.
+/// Fails in the same cases as [`logs`], or if the directory or the manifest cannot be read.
 pub(crate) fn unconverted(disk: &dyn Disk, names: &Names) -> Result<Vec<Kvs1Log>> {
     let manifest = Manifest::load(disk, names)?;
     let files = list(disk, names)?;
     let logs = logs(disk, names, &files, manifest.as_ref())?;
     let is_later = match manifest.map(|manifest| manifest.origin) {
-        // The manifest is missing.
+        // If there are segments, the store is already in the current format and has lost its
+        // manifest.
         None => !logs.is_empty() && has_segments(disk, names, &files)?,
         Some(origin) => origin != Origin::Kvs1Converting,
     };
     Ok(if is_later { Vec::new() } else { logs })
 }
 
-/// The names of the store's files. Empty if their directory does not exist.
+/// Returns the names of the store's files, or an empty list if their directory does not exist.
 fn list(disk: &dyn Disk, names: &Names) -> Result<Vec<String>> {
     match disk.list(names.folder()) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -185,17 +187,17 @@ impl Kvs1Log {
         Ok(open(disk, &self.path)?.length() == 0)
     }
 
-    /// Size in bytes.
+    /// Returns the size of the log file in bytes.
     pub(crate) fn length(&self, disk: &dyn Disk) -> Result<u64> {
         Ok(open(disk, &self.path)?.length())
     }
 
-    /// Calls `visit` for each command in order. Skips blank lines. A last line without a newline
-    /// counts if it is complete.
+    /// Calls `visit` for each command in order, skipping blank lines. A final line without a
+    /// newline is included if it is complete.
     ///
     /// # Errors
-    /// [`Error::Kvs1`] for a line that is not a command, [`Error::Io`], or the first error of
-    /// `visit`.
+    /// Returns [`Error::Kvs1`] for a malformed line, [`Error::Io`] if the file cannot be read, or
+    /// the first error from `visit`.
     pub(crate) fn commands(
         &self,
         disk: &dyn Disk,
@@ -209,11 +211,12 @@ impl Kvs1Log {
         outcome
     }
 
-    /// Calls `visit` for each line that is not blank, until it returns `Break`. This includes
-    /// malformed lines, but not a truncated last line.
+    /// Calls `visit` for each non-blank line until it returns `Break`. Malformed lines are
+    /// included, but a truncated last line is not.
     ///
     /// # Errors
-    /// [`Error::Kvs1`] for a line longer than any valid record, [`Error::Io`].
+    /// Returns [`Error::Kvs1`] for a line longer than any valid record, and [`Error::Io`] if the
+    /// file cannot be read.
     pub(crate) fn lines(
         &self,
         disk: &dyn Disk,
@@ -285,7 +288,8 @@ mod tests {
             list(&self.disk, &self.names).unwrap()
         }
 
-        /// With a manifest that has this origin and this next segment.
+        /// Returns the numbers of the detected logs, optionally given a manifest with this origin
+        /// and next segment ID.
         fn numbers(&self, manifest: Option<(Origin, u64)>) -> Vec<u64> {
             let manifest = manifest.map(|(origin, next)| Manifest {
                 has_compression: false,

@@ -1,4 +1,9 @@
-//! An embedded key-value store: *the log is the database; the index is only a cache of it.*
+//! An embedded, log-structured key-value store.
+//!
+//! The design follows one principle: *the log is the database; the index is only a cache of it.* A
+//! write appends a record to the log, and an in-memory index maps each key to the location of its
+//! newest record. Because the index can always be rebuilt from the log, there is no separate
+//! write-ahead log, and a write stores its value only once.
 //!
 //! ```text
 //!  set ─▶ append ─▶ sync, shared by all who wait ─▶ apply ─▶ acknowledged
@@ -9,13 +14,15 @@
 //!            └──────────── read, proven by its checksum ◀──── get
 //! ```
 //!
-//! Every value is written once, to the end of the log. For each key the index holds the place of
-//! its newest record, in about ten bytes however long the key is. Every lookup checks the key
-//! against the record. Reads take no lock. Background threads compact the log and write checkpoints
-//! of the index, so that opening reads little.
+//! The index stores no keys, so it needs about ten bytes per key regardless of key length. Each
+//! lookup compares the requested key with the one in the record. Reads take no locks.
 //!
-//! [`Durability`] sets what an acknowledged write survives. By default that is everything except
-//! the loss of the disk.
+//! Overwriting a key leaves its old record in the log as garbage. Background threads compact the
+//! log to reclaim that space, and write checkpoints of the index so that little of the log has to
+//! be replayed at startup.
+//!
+//! [`Durability`] determines which failures an acknowledged write survives. By default, it survives
+//! everything except the loss of the disk.
 //!
 //! ```
 //! use aryavarth::{KvStore, WriteBatch};
@@ -34,12 +41,13 @@
 //! store.close()?;
 //! # Ok::<(), aryavarth::Error>(())
 //! ```
-// `tests/store/basics/guide.rs` tests the examples of the guide.
+// The examples in the guide are tested by `tests/store/basics/guide.rs` rather than as doctests.
 #![cfg_attr(not(doctest), doc = include_str!("../README.md"))]
-// To read the source, start with `record.rs`, which draws the bytes of a record. Then read `log`,
-// `index`, `recovery`, `checkpoint`, `compaction`, and `store`, which has the public API.
+// If you are new to the source, start with `record.rs`, which describes the record format. Then
+// read `log`, `index`, `recovery`, `checkpoint`, `compaction`, and finally `store`, which contains
+// the public API.
 
-// Without the feature, code remains that only its methods use.
+// Some internal code is only reachable through methods that the `server` feature enables.
 #![cfg_attr(not(feature = "server"), allow(dead_code, unused_imports))]
 
 #[cfg(not(all(unix, target_pointer_width = "64")))]
@@ -106,7 +114,7 @@ pub use store::typed::{StoredValue, TypedKeyspace};
 pub use store::verify::{VerifyReport, verify_directory};
 pub use store::{Entry, Keyspace, KvStore};
 
-/// What only servers and command-line tools need. Not part of the stable API.
+/// Items that only servers and command-line tools need. They are not part of the stable API.
 #[cfg(feature = "server")]
 mod for_servers {
     pub use crate::clock::ExpiryClock;

@@ -1,5 +1,5 @@
-//! The manifest: the list of the segments that make up a store. A file that it does not name is not
-//! part of the store. A missing file that it names is corruption.
+//! The manifest, which is the authoritative list of a store's segments. A file that it does not
+//! list is not part of the store, and a listed file that is missing counts as corruption.
 //!
 //! ```text
 //!  0       8         12      16         24          32             40         48       49          56
@@ -17,21 +17,21 @@
 //!  +-----------------------------------------------------------------------------------------------+
 //! ```
 //!
-//! `clock` is the expiry clock in milliseconds since 1970. `deviation` is how many milliseconds it
-//! was ahead of the wall clock.
+//! `clock` is the expiry clock in milliseconds since 1970, and `deviation` is how many milliseconds
+//! it was ahead of the wall clock. `version` and `flags` are each a u16. The only flag, 1, means
+//! that the log may contain compressed values.
 //!
-//! `version` and `flags` are a u16 each. The only flag is 1: the log may have compressed values.
-//!
-//! The manifest is replaced atomically: the new one is written under another name, synced and
-//! renamed, and the directory is synced. So the file is always either the old list or the new one.
+//! The manifest is replaced atomically by writing a temporary file, syncing and renaming it, and
+//! syncing the directory. After a crash, the file is therefore either the old version or the new
+//! one.
 //!
 //! # Invariants
-//! - A segment is in the manifest before its first record is acknowledged. It is removed from the
-//!   manifest before its file is deleted.
-//! - `synced` never exceeds what was synced when the manifest was written. An invalid byte below it
-//!   is always corruption.
-//! - `next segment` is greater than every id ever used. `next sequence` is at most the sequence of
-//!   the next write.
+//! - A segment is added to the manifest before its first record is acknowledged, and removed from
+//!   it before its file is deleted.
+//! - `synced` never exceeds what had been synced when the manifest was written, so invalid data
+//!   below it is always corruption.
+//! - `next segment` is greater than every ID ever used, and `next sequence` is a lower bound on the
+//!   sequence number of the next write.
 
 use std::path::Path;
 
@@ -47,7 +47,7 @@ const ENTRY_LENGTH: usize = 32;
 const CHECKSUM_LENGTH: usize = 4;
 const HAS_COMPRESSION: u16 = 1;
 
-/// What a segment contains.
+/// Whether a segment holds new writes or the output of compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Records in the order in which they were written.
@@ -60,29 +60,29 @@ pub enum Role {
 pub enum State {
     /// More records may be appended.
     Open = 0,
-    /// The segment never changes again. `synced` is its length.
+    /// The segment is immutable, and `synced` is its length.
     Sealed = 1,
 }
 
-/// The origin of the store's data.
+/// Whether the store is native or is being converted from the legacy KVS1 format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// The store was created with this format.
+    /// The store is in the current format, with no conversion in progress.
     Native = 0,
     /// A KVS1 store is being converted. The data is incomplete.
     Kvs1Converting = 1,
-    /// A KVS1 store was converted. Its files may still have to be moved away.
+    /// A KVS1 store has been converted, but its original files may not have been archived yet.
     Kvs1Converted = 2,
 }
 
-/// A segment in the manifest.
+/// The manifest's description of one segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentEntry {
     pub id: SegmentId,
     /// The length of the file that is known to be synced.
     pub synced: u64,
-    /// Every record that replaces or removes a value in this segment has this sequence or a later
-    /// one. So an older tombstone hides nothing in it.
+    /// A lower bound on the sequence number of any record that overwrites or removes a value in
+    /// this segment. Older tombstones therefore shadow nothing in it.
     pub born: Sequence,
     pub role: Role,
     pub state: State,
@@ -90,17 +90,18 @@ pub struct SegmentEntry {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// Whether the log may have [compressed](crate::compression) values.
+    /// Whether the log may contain [compressed](crate::compression) values.
     pub has_compression: bool,
-    /// Identifies the store, to detect files of another store.
+    /// The store's ID, which is used to detect files that belong to another store.
     pub store: u64,
     /// Seed of the key hash.
     pub hash_seed: u64,
     pub next_segment: SegmentId,
-    /// At most the sequence of the next write.
+    /// A lower bound on the sequence number of the next write.
     pub next_sequence: Sequence,
     pub origin: Origin,
-    /// The expiry clock continues from here, so expired keys stay expired.
+    /// The state from which the expiry clock resumes after a restart, so that expired keys stay
+    /// expired.
     pub clock: ClockRecord,
     /// The segments, sorted by id.
     pub segments: Vec<SegmentEntry>,
@@ -137,10 +138,11 @@ impl Manifest {
         out
     }
 
-    /// Decodes the manifest in `path`.
+    /// Decodes a manifest that was read from `path`.
     ///
     /// # Errors
-    /// [`Error::NewerFormat`], or [`Error::Corrupt`] with the offset.
+    /// Returns [`Error::NewerFormat`] for an unsupported version, and [`Error::Corrupt`] with the
+    /// offending offset for invalid data.
     pub fn decode(bytes: &[u8], path: &Path) -> Result<Manifest> {
         let corrupt =
             |offset: usize, detail: &str| Err(Error::corrupt(path, offset as u64, detail));
@@ -206,30 +208,33 @@ impl Manifest {
         })
     }
 
-    /// Reads the manifest. `None` if there is no such file.
+    /// Reads the manifest, or returns `None` if the file does not exist.
     ///
     /// # Errors
-    /// As [`decode`](Manifest::decode), and [`Error::Io`].
+    /// Returns [`Error::Io`] if the file cannot be read, or any error from
+    /// [`decode`](Manifest::decode).
     pub fn load(disk: &dyn Disk, names: &Names) -> Result<Option<Manifest>> {
         Ok(Manifest::load_with_version(disk, names)?.map(|(manifest, _)| manifest))
     }
 
-    /// As [`load`](Manifest::load), with the version of the file.
+    /// Reads the manifest like [`load`](Manifest::load), and also returns its format version.
     pub fn load_with_version(disk: &dyn Disk, names: &Names) -> Result<Option<(Manifest, u16)>> {
         let path = names.manifest();
         let Some(bytes) = read_file(disk, &path)? else { return Ok(None) };
         Ok(Some((Manifest::decode(&bytes, &path)?, u16::from_le_bytes([bytes[8], bytes[9]]))))
     }
 
-    /// Replaces the manifest on disk. It is durable on return.
+    /// Atomically and durably replaces the manifest on disk.
     ///
     /// # Errors
-    /// [`Error::Io`]. It is then unknown whether the old or the new manifest is on disk.
+    /// Returns [`Error::Io`] on failure, in which case either the old or the new manifest may be on
+    /// disk.
     pub fn save(&self, disk: &dyn Disk, names: &Names) -> Result<()> {
         self.try_to_save(disk, names).map_err(Failed::error)
     }
 
-    /// As [`save`](Manifest::save), but says what state a failure has left.
+    /// Saves the manifest like [`save`](Manifest::save), but also reports whether a failure may
+    /// have changed the file.
     pub(crate) fn try_to_save(
         &self,
         disk: &dyn Disk,
@@ -271,7 +276,7 @@ mod tests {
         }
     }
 
-    /// The example of `docs/format.md`.
+    /// Checks that the example in `docs/format.md` matches the actual encoding.
     #[test]
     fn the_drawing_is_the_bytes() {
         let segment = SegmentEntry {

@@ -1,37 +1,38 @@
-//! File names, magic numbers and format versions. No other module defines any.
+//! Defines all of the engine's file names, magic numbers and format versions.
 
 use std::path::{Path, PathBuf};
 
 use crate::ids::SegmentId;
 
-/// The folder of a store's files, inside the store's directory.
+/// Name of the subdirectory that contains a store's files.
 pub const SEGMENTS: &str = "segments";
-/// The same folder in KVS1 stores, also after their conversion.
+/// Name of the subdirectory that contains the files of a KVS1 store, even after its conversion.
 const LOGS: &str = "logs";
-/// The list of the store's segments.
+/// Name of the file that lists the store's segments.
 const MANIFEST: &str = "manifest";
-/// The newest checkpoint of the index.
+/// Name of the file that contains the newest index checkpoint.
 const CHECKPOINT: &str = "checkpoint";
-/// Reserved space without content, see `log::reserve`.
+/// Name of the placeholder file that reserves disk space. See `log::reserve`.
 const RESERVE: &str = "reserve";
-/// Locked while a process has the store open. Contains the process id.
+/// Name of the file that is locked while the store is open. It contains the holder's process ID.
 const LOCK: &str = "lock";
 /// Suffix of the section index of a segment.
 const SECTION_INDEX_SUFFIX: &str = ".idx";
 /// Suffix of a file that is being written. It is renamed when it is complete.
 const TEMPORARY_SUFFIX: &str = ".tmp";
-/// Directory for the files of a converted KVS1 store, inside the store's directory.
+/// Name of the subdirectory to which the original files of a converted KVS1 store are moved.
 const KVS1_ORIGINALS: &str = "kvs1-originals";
-/// Directory for the files of an incomplete copy, inside the copy's directory.
+/// Name of the subdirectory that holds the files of a copy until it is complete.
 pub const UNFINISHED_COPY: &str = "unfinished-copy";
 
-/// First bytes of a segment.
+/// Magic bytes at the start of a segment file.
 pub const SEGMENT_MAGIC: [u8; 8] = *b"ARYALOG\0";
-/// First bytes of a manifest.
+/// Magic bytes at the start of a manifest file.
 pub const MANIFEST_MAGIC: [u8; 8] = *b"ARYAMAN\0";
-/// First bytes of a checkpoint.
+/// Magic bytes at the start of a checkpoint file.
 pub const CHECKPOINT_MAGIC: [u8; 8] = *b"ARYACKP\0";
-/// First bytes of a section index. The last one is its version; files of other versions are rebuilt.
+/// Magic bytes at the start of a section index. The last byte is the format version, and files of
+/// other versions are rebuilt.
 pub const SECTION_INDEX_MAGIC: [u8; 8] = *b"ARYAIDX\x01";
 /// Format version of segments.
 pub const SEGMENT_VERSION: u32 = 1;
@@ -39,11 +40,11 @@ pub const SEGMENT_VERSION: u32 = 1;
 pub const CHECKPOINT_VERSION: u32 = 4;
 /// Format version of manifests. Lower versions have the same layout, and no flags.
 pub const MANIFEST_VERSION: u16 = 10;
-/// This version of the manifest implies the flag for compression.
+/// The legacy manifest version that implies the compression flag.
 pub const COMPRESSED_MANIFEST_VERSION: u16 = 7;
 
-/// The names of a store's folder and segments. A store keeps its layout: the folder that contains
-/// its files determines it.
+/// The naming scheme for a store's folder and segments. It is detected from the folder that
+/// contains the files, and never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layout {
     /// `segments/0000000001.seg`: the layout of new stores and of all copies.
@@ -60,7 +61,7 @@ impl Layout {
         }
     }
 
-    /// Suffix of segments, and of KVS1 logs.
+    /// Returns the file extension of segments and KVS1 logs in this layout.
     fn suffix(self) -> &'static str {
         match self {
             Layout::Segments => ".seg",
@@ -68,7 +69,7 @@ impl Layout {
         }
     }
 
-    /// The number in the name of a segment or of a KVS1 log.
+    /// Parses the number from the file name of a segment or a KVS1 log.
     fn number(self, name: &str) -> Option<u64> {
         name.strip_suffix(self.suffix())
             .filter(|n| n.bytes().all(|b| b.is_ascii_digit()))?
@@ -93,13 +94,14 @@ pub struct Names {
 }
 
 impl Names {
-    /// Paths of a store in `directory`. `recovery::find` determines the layout of an existing one.
+    /// Creates the paths for a store in `directory`. Use `recovery::find` to detect the layout of
+    /// an existing store.
     pub fn new(directory: &Path, layout: Layout) -> Names {
         let originals = directory.join(KVS1_ORIGINALS);
         Names { layout, folder: directory.join(layout.folder()), originals }
     }
 
-    /// Paths of an incomplete copy to `directory`.
+    /// Creates the paths that a copy into `directory` uses until it is complete.
     pub fn of_unfinished_copy(directory: &Path) -> Names {
         let folder = directory.join(UNFINISHED_COPY);
         Names { folder, ..Names::new(directory, Layout::Segments) }
@@ -109,7 +111,7 @@ impl Names {
         self.folder.parent().unwrap_or(&self.folder)
     }
 
-    /// The directory of all files below.
+    /// Returns the folder that contains the segments, the manifest and the store's other files.
     pub fn folder(&self) -> &Path {
         &self.folder
     }
@@ -122,7 +124,7 @@ impl Names {
         self.folder.join(format!("{:010}{SECTION_INDEX_SUFFIX}", id.0))
     }
 
-    /// The segment whose section index has this name.
+    /// Parses the segment ID from the file name of a section index.
     pub fn indexed_segment(&self, name: &str) -> Option<SegmentId> {
         let id = SegmentId(name.strip_suffix(SECTION_INDEX_SUFFIX)?.parse().ok()?);
         self.section_index(id).ends_with(name).then_some(id)
@@ -144,28 +146,29 @@ impl Names {
         self.folder.join(LOCK)
     }
 
-    /// Directory for the files of a converted KVS1 store.
+    /// Returns the directory for the original files of a converted KVS1 store.
     pub fn kvs1_originals(&self) -> &Path {
         &self.originals
     }
 
-    /// Whether the folder may contain KVS1 logs.
+    /// Returns whether the folder may contain KVS1 logs.
     pub fn may_have_kvs1_logs(&self) -> bool {
         self.layout == Layout::Logs
     }
 
-    /// The number in the name of a segment or of a KVS1 log.
+    /// Parses the number from the file name of a segment or a KVS1 log.
     pub fn number(&self, name: &str) -> Option<u64> {
         self.layout.number(name)
     }
 
-    /// Whether `name` is a temporary file that an interrupted write left behind.
+    /// Returns whether `name` is a temporary file that an interrupted write may have left behind.
     pub fn is_temporary(&self, name: &str) -> bool {
         self.layout.is_temporary(name)
     }
 
-    /// Whether a new store can be created beside this file, in a folder without a manifest. It can
-    /// if an interrupted creation left the file, or if the file belongs to no program.
+    /// Returns whether a new store may be created in a folder that contains this file but no
+    /// manifest. That is allowed for leftovers of an interrupted creation, and for files that
+    /// belong to no program.
     pub fn is_expected(&self, name: &str) -> bool {
         // `lost+found` exists in every new ext4 file system.
         matches!(name, LOCK | RESERVE | CHECKPOINT | "lost+found")
@@ -174,21 +177,22 @@ impl Names {
     }
 }
 
-/// The name of `path` while it is being written.
+/// Returns the temporary path under which `path` is written before it is renamed.
 pub fn temporary(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(TEMPORARY_SUFFIX);
     PathBuf::from(name)
 }
 
-/// Whether a copy of a store, complete or not, may contain a file with this name.
+/// Returns whether a complete or partial copy of a store may contain a file with this name.
 pub fn is_of_copy(name: &str) -> bool {
     matches!(name, MANIFEST | CHECKPOINT)
         || Layout::Segments.number(name).is_some()
         || Layout::Segments.is_temporary(name)
 }
 
-/// Whether the last component of `path` is the name of a folder for the files of a store.
+/// Returns whether the last component of `path` is one of the folder names that stores use for
+/// their files.
 pub fn is_store_folder(path: &Path) -> bool {
     path.ends_with(SEGMENTS) || path.ends_with(LOGS)
 }

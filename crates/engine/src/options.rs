@@ -8,18 +8,18 @@ use crate::error::{Error, Result};
 use crate::index::HashSeed;
 use crate::limits::{MAX_KEY_LENGTH, MAX_SEGMENT_SIZE, MAX_VALUE_LENGTH, MIN_SEGMENT_SIZE};
 
-/// What an acknowledged write survives.
+/// Determines which failures an acknowledged write survives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "server"), non_exhaustive)]
 pub enum Durability {
-    /// Writes are synced before they are acknowledged. They survive a crash of the process, of the
-    /// operating system, and a power failure. One sync covers all waiting writers (group commit).
+    /// Writes are synced before they are acknowledged, so they survive process crashes, operating
+    /// system crashes and power failures. One sync covers all waiting writers (group commit).
     Always,
-    /// Writes are synced at most this long after they are acknowledged: 1 ms to 1 hour. They
-    /// survive a crash of the process. A power failure loses at most the writes of this interval.
+    /// Writes are synced within the given interval (1 ms to 1 hour) after they are acknowledged.
+    /// They survive a process crash, and a power failure loses at most one interval of writes.
     Interval(Duration),
-    /// Writes are passed to the operating system. They survive a crash of the process. A power
-    /// failure loses what the operating system had not yet written to disk.
+    /// Writes are handed to the operating system without syncing. They survive a process crash, but
+    /// a power failure loses whatever had not yet been written to disk.
     Os,
 }
 
@@ -27,30 +27,33 @@ pub enum Durability {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "server"), non_exhaustive)]
 pub enum Maintenance {
-    /// In background threads of the store.
+    /// Maintenance runs in the store's background threads.
     Background,
-    /// When the store is closed, in proportion to the bytes written since it was opened. Intended
-    /// for programs that open the store briefly, such as command-line tools: no threads are
-    /// started, and the log stays bounded.
+    /// Maintenance runs when the store is closed, in proportion to the bytes written since it was
+    /// opened. This suits short-lived programs such as command-line tools, because it keeps the log
+    /// bounded without starting any threads.
     OnClose,
-    /// Only in explicit calls such as [`compact`](crate::KvStore::compact). Intended for
-    /// deterministic tests.
+    /// Maintenance runs only in explicit calls such as [`compact`](crate::KvStore::compact). This
+    /// is intended for deterministic tests.
     Manual,
 }
 
-/// When compaction compresses values. It needs the feature `zstd`.
+/// Determines when compaction compresses values. Compression requires the `zstd` feature.
 ///
-/// Only values of 64 bytes to 64 KiB in hashed keyspaces are compressed, and only if that saves space.
-/// Writes never compress. Reading a compressed value takes about 2 µs longer. After the first one,
-/// builds without the feature refuse the store.
+/// Only values of 64 bytes to 64 KiB in hashed keyspaces are compressed, and only if that saves
+/// space. Values are never compressed when they are first written. Reading a compressed value takes
+/// about 2 µs longer. Once a store has compressed a value, builds without the feature refuse to
+/// open it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "server"), non_exhaustive)]
 pub enum Compression {
-    /// Compaction writes plain values, unless the disk is too full for that.
+    /// Compaction writes values uncompressed, unless the disk is too full to expand those that are
+    /// already compressed.
     Never,
-    /// While the log is larger than [`Options::memory_budget`]. Compressed values stay so.
+    /// Compaction compresses values while the log is larger than [`Options::memory_budget`]. Values
+    /// that have been compressed stay compressed.
     Auto,
-    /// Whatever the size of the log.
+    /// Compaction compresses values regardless of the size of the log.
     Always,
 }
 
@@ -94,7 +97,7 @@ pub struct Options {
     pub(crate) snapshot_memory: u64,
     pub(crate) buffer_size: u64,
     pub(crate) keep_changes: Duration,
-    /// The seed of a new store, if it is not random.
+    /// A fixed hash seed for a newly created store, or `None` to choose one at random.
     pub(crate) hash_seed: Option<HashSeed>,
     pub(crate) disk: Arc<dyn Disk>,
 }
@@ -113,8 +116,8 @@ pub enum Create {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "server"), non_exhaustive)]
 pub enum StoreAccess {
-    /// The store can be read and written. Only one process can open it, and no reader at the same
-    /// time.
+    /// The store can be read and written. No other process, not even a reader, can have it open at
+    /// the same time.
     ReadWrite,
     /// The store can only be read. No file is created or changed, so write permission is not
     /// needed. Several processes can open it at the same time, but not together with a writer; see
@@ -159,7 +162,8 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Small segments and no background threads, for tests that must reach edge cases.
+    /// Returns options with tiny segments and no background threads, for tests that need to reach
+    /// edge cases.
     pub fn tiny() -> Options {
         Options {
             segment_size: MIN_SEGMENT_SIZE,
@@ -169,7 +173,7 @@ impl Options {
         }
     }
 
-    /// For tests: a store that is created with this has only 16 different hashes of keys.
+    /// Makes a newly created store use only 16 distinct key hashes, in order to test collisions.
     #[cfg(feature = "simulation")]
     pub fn colliding_hashes(mut self) -> Options {
         self.hash_seed = Some(HashSeed::COLLIDING);
@@ -178,37 +182,38 @@ impl Options {
 
     // --- behaviour ---
 
-    /// What an acknowledged write survives. Default: [`Durability::Always`].
+    /// Sets which failures an acknowledged write survives. Default: [`Durability::Always`].
     pub fn durability(mut self, durability: Durability) -> Options {
         self.durability = durability;
         self
     }
 
-    /// When compaction and checkpoints run. Default: [`Maintenance::Background`].
+    /// Sets when compaction and checkpoints run. Default: [`Maintenance::Background`].
     pub fn maintenance(mut self, maintenance: Maintenance) -> Options {
         self.maintenance = maintenance;
         self
     }
 
-    /// Whether a missing store is created. Default: [`Create::IfMissing`].
+    /// Sets whether a missing store is created. Default: [`Create::IfMissing`].
     pub fn create(mut self, create: Create) -> Options {
         self.create = create;
         self
     }
 
-    /// Whether the store may be changed. Default: [`StoreAccess::ReadWrite`]. A read-only store is
-    /// never created or compacted, whatever the other options say.
+    /// Sets whether the store may be modified. Default: [`StoreAccess::ReadWrite`]. A read-only
+    /// store is never created or compacted, regardless of the other options.
     pub fn access(mut self, access: StoreAccess) -> Options {
         (self.access, self.writers) = (access, Writers::Excluded);
         self
     }
 
-    /// Opens the store read-only, even while another process writes to it. Reads return the state at
-    /// the time of opening, except for keys that have expired since. To see later writes, open it
-    /// again.
+    /// Opens the store read-only, even while another process is writing to it. Reads see the state
+    /// at the time of opening, except for keys that have expired since. Reopen the store to see
+    /// later writes.
     ///
-    /// No lock is taken, so a writer never waits for readers. If it truncates files because its
-    /// disk is full, some reads may fail with [`Error::Corrupt`]: open the store again.
+    /// No lock is taken, so the writer never waits for readers. If the writer truncates files
+    /// because its disk is full, some reads may fail with [`Error::Corrupt`], and the store must be
+    /// reopened.
     ///
     /// ```
     /// # use aryavarth::{KvStore, Options};
@@ -225,44 +230,46 @@ impl Options {
         self
     }
 
-    /// How long to wait if another process or handle has the store open. Default: no wait.
+    /// Sets how long to wait if another process or handle has the store open. By default, opening
+    /// fails immediately.
     pub fn lock_timeout(mut self, timeout: Duration) -> Options {
         self.lock_timeout = timeout;
         self
     }
 
-    /// The clock that decides when keys expire. Default: [`Timekeeper::Machine`].
+    /// Sets the clock that decides when keys expire. Default: [`Timekeeper::Machine`].
     #[cfg(feature = "server")]
     pub fn timekeeper(mut self, timekeeper: Timekeeper) -> Options {
         self.timekeeper = timekeeper;
         self
     }
 
-    /// Maximum key length in bytes. Default and maximum: 64 KiB; minimum: 1. Longer keys that are
+    /// Sets the maximum key length in bytes, from 1 to the default of 64 KiB. Longer keys that are
     /// already stored can still be read and removed.
     pub fn max_key_length(mut self, bytes: usize) -> Options {
         self.max_key_length = bytes;
         self
     }
 
-    /// Maximum value length in bytes. Default and maximum: 512 MiB; minimum: 0.
+    /// Sets the maximum value length in bytes, from 0 to the default of 512 MiB.
     pub fn max_value_length(mut self, bytes: usize) -> Options {
         self.max_value_length = bytes;
         self
     }
 
-    /// How long compaction spares new records, so that [`changes`](crate::KvStore::changes) can read
-    /// them. The store grows by all that is written in this time. Compaction drops them earlier only if
-    /// the disk is too full to remove a key. Default: zero.
+    /// Sets how long new records are protected from compaction, so that
+    /// [`changes`](crate::KvStore::changes) can read them. The store grows by everything written
+    /// during this period. Records are dropped earlier only if the disk is too full to remove a
+    /// key. Default: zero.
     ///
-    /// With any other time, `clear`, `drop_keyspace` and `remove_range` write a record for each key.
-    /// The first two use several batches if there are more than about a million keys.
+    /// With a nonzero period, `clear`, `drop_keyspace` and `remove_range` write a record for each
+    /// key. The first two use several batches if there are more than about a million keys.
     pub fn keep_changes(mut self, time: Duration) -> Options {
         self.keep_changes = time;
         self
     }
 
-    /// The disk and clocks to use. Default: those of the operating system.
+    /// Sets the disk and clocks to use. The default is the operating system's.
     pub fn disk(mut self, disk: Arc<dyn Disk>) -> Options {
         self.disk = disk;
         self
@@ -270,84 +277,89 @@ impl Options {
 
     // --- performance ---
 
-    /// Segment size in bytes. Default: 64 MiB; 4 KiB to 128 MiB. A batch that does not fit gets a
-    /// segment of its own.
+    /// Sets the segment size in bytes, from 4 KiB to 128 MiB. Default: 64 MiB. A larger batch gets
+    /// a segment of its own.
     pub fn segment_size(mut self, bytes: u64) -> Options {
         self.segment_size = bytes;
         self
     }
 
-    /// Percentage of stale data in the log at which compaction starts while the store is busy. Less
-    /// than four segments of stale data never starts it. An idle store is compacted further.
-    /// Default: 25; 5 to 90.
+    /// Sets the percentage of stale data in the log, from 5 to 90, at which a busy store starts
+    /// compacting. There must also be at least four segments' worth of stale data. An idle store is
+    /// compacted further. Default: 25.
     pub fn compaction_trigger(mut self, percent: u8) -> Options {
         self.compaction_trigger = percent;
         self
     }
 
-    /// Bytes per second that background compaction may read and write in total. Default: 128 MiB;
-    /// minimum: 64 KiB; `u64::MAX` for no limit. The limit is ignored while more than half of the
-    /// log is stale, and before writers are [slowed](crate::KvStore::slows_writers).
+    /// Limits the combined read and write throughput of background compaction, in bytes per second.
+    /// The default is 128 MiB, the minimum is 64 KiB, and `u64::MAX` removes the limit. The limit
+    /// is lifted while more than half of the log is stale, and before writers would be
+    /// [slowed](crate::KvStore::slows_writers).
     pub fn compaction_budget(mut self, bytes_a_second: u64) -> Options {
         self.compaction_budget = bytes_a_second;
         self
     }
 
-    /// Bytes appended to the log between two checkpoints of the index. This limits the work of the
-    /// next opening. A large index is checkpointed less often. Default: 32 MiB; minimum: 4 KiB.
+    /// Sets how many bytes are appended to the log between index checkpoints, which bounds the
+    /// replay work at startup. A large index is checkpointed less often. Default: 32 MiB; minimum:
+    /// 4 KiB.
     pub fn checkpoint_interval(mut self, bytes: u64) -> Options {
         self.checkpoint_interval = bytes;
         self
     }
 
-    /// Memory in bytes that is available for records: in the page cache, and in a cache of the store.
-    /// Once the log is larger, the store works to save reads from the disk. Default: no limit.
+    /// Sets the memory in bytes that is available for caching records, counting both the page cache
+    /// and the store's own cache. Once the log exceeds it, the store does extra work to reduce disk
+    /// reads. Default: no limit.
     pub fn memory_budget(mut self, bytes: u64) -> Options {
         self.memory_budget = bytes;
         self
     }
 
-    /// When compaction compresses values. Default: [`Compression::Auto`].
+    /// Sets when compaction compresses values. Default: [`Compression::Auto`].
     pub fn compression(mut self, compression: Compression) -> Options {
         self.compression = compression;
         self
     }
 
-    /// How long a [`Snapshot`](crate::Snapshot) can be read. Checked when
-    /// compaction removes files, and several times a second if there are background threads. Default:
-    /// 1 hour.
+    /// Sets the maximum lifetime of a [`Snapshot`](crate::Snapshot). It is enforced whenever
+    /// compaction removes files, and several times per second if there are background threads.
+    /// Default: 1 hour.
     pub fn snapshot_time(mut self, time: Duration) -> Options {
         self.snapshot_time = time;
         self
     }
 
-    /// Disk space in bytes for files that only snapshots need. Beyond it, the oldest snapshots end.
-    /// All of them end when the disk is full. Default: 16 GiB.
+    /// Limits the disk space in bytes for files that are kept only for snapshots. Beyond the limit,
+    /// the oldest snapshots are invalidated, and all of them are if the disk is full. Default: 16
+    /// GiB.
     pub fn snapshot_space(mut self, bytes: u64) -> Options {
         self.snapshot_space = bytes;
         self
     }
 
-    /// Memory in bytes for the index entries of keys in hashed keyspaces that were changed since a
-    /// snapshot, about 100 bytes for each. Beyond it, all snapshots end. Default: 256 MiB.
+    /// Limits the memory in bytes that snapshots use to track changes in hashed keyspaces, at about
+    /// 100 bytes per changed key. Beyond the limit, all snapshots are invalidated. Default: 256
+    /// MiB.
     pub fn snapshot_memory(mut self, bytes: u64) -> Options {
         self.snapshot_memory = bytes;
         self
     }
 
-    /// Limits each buffer of background work to this many bytes, but not below 1 MiB. By default,
-    /// compaction and expiry each have one of 16 MiB.
+    /// Limits each background work buffer to this many bytes, with a minimum of 1 MiB. By default,
+    /// compaction and expiry each use a 16 MiB buffer.
     #[cfg(feature = "server")]
     pub fn buffer_size(mut self, bytes: u64) -> Options {
         self.buffer_size = bytes.max(1 << 20);
         self
     }
 
-    /// Replaces the options that do not apply to a read-only store.
+    /// Overrides the options that do not apply if the store is read-only.
     pub(crate) fn adjusted_to_access(self) -> Options {
         match self.access {
             StoreAccess::ReadWrite => self,
-            // Closing the store then syncs nothing.
+            // With `Durability::Always`, closing the store does not attempt a final sync.
             StoreAccess::ReadOnly => self
                 .create(Create::Never)
                 .maintenance(Maintenance::Manual)
@@ -358,7 +370,7 @@ impl Options {
     /// Checks that every option is within its limits.
     ///
     /// # Errors
-    /// [`Error::InvalidOption`] for the first option that is not.
+    /// Returns [`Error::InvalidOption`] for the first invalid option.
     pub fn validate(&self) -> Result<()> {
         fn check<T: PartialOrd + std::fmt::Display>(
             name: &'static str,

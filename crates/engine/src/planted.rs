@@ -1,26 +1,27 @@
-//! Injected bugs, to test whether the checks of a simulation find them.
+//! Deliberately injected bugs, used to verify that the simulation's checks detect them.
 //!
-//! The affected code calls [`is_planted`]. It is compiled only with the feature `simulation`. A
-//! thread has no bug until [`plant`] is called.
+//! Code that can host a bug calls [`is_planted`] to see whether it is enabled. This module is
+//! compiled only with the `simulation` feature. No bug is enabled on a thread until it calls
+//! [`plant`].
 
 use std::cell::Cell;
 
-/// An injected bug.
+/// A bug that a simulation can deliberately enable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Planted {
     /// An appended write is reported as durable before it was synced.
     AckBeforeSync,
-    /// A follower that did not answer is counted as having the entries.
+    /// A follower that did not respond is counted towards the commit quorum.
     CommitMiscounted,
-    /// Entries are applied as soon as they are appended.
+    /// Log entries are applied as soon as they are appended, before they are committed.
     AppliedBeforeCommitted,
-    /// Recovery ignores truncations.
+    /// Recovery ignores truncations of the Raft log.
     TruncationForgotten,
-    /// The clock for leases stops while the system is suspended.
+    /// Leases use a clock that stops while the system is suspended.
     LeaseOnStoppingClock,
     /// A leader answers reads before it has applied the entries that earlier leaders acknowledged.
     ReadBeforeReady,
-    /// Writes that were in flight in an earlier term, and failed, are still expected to be applied.
+    /// Failed in-flight writes from an earlier term are still treated as pending.
     StaleOverlay,
     /// `WATCH` watches only its first key.
     LaterKeysNotWatched,
@@ -30,38 +31,39 @@ pub enum Planted {
     PurgeTooEarly,
     /// A checkpoint panics on the thread that requested it.
     CheckpointPanics,
-    /// A node uses its own clock without comparing it with the others.
+    /// A node trusts its own clock without comparing it with those of its peers.
     ClockNotCompared,
-    /// A follower answers reads before it has applied what its leader acknowledged.
+    /// A follower serves reads before it has applied the writes that its leader acknowledged.
     FollowerDoesNotWait,
-    /// Snapshots of a split shard lack the keys that are still in entries of the original shard.
+    /// Snapshots of a split shard omit the keys that are still stored in log entries of the
+    /// original shard.
     SplitKeysNotCopied,
-    /// Copies are moved and erased as if all other copies of their shard worked.
+    /// Replicas are moved and erased without checking that the shard's other replicas are healthy.
     CopiesNotCounted,
-    /// Followers do not report what they have yet to apply.
+    /// Followers do not report their backlog of unapplied entries.
     BacklogNotReported,
-    /// A leader accepts writes while its shard is split.
+    /// A leader accepts writes while its shard is being split.
     SplitNotBarred,
-    /// A node learns of splits only from the topology.
+    /// A node learns about shard splits only through topology updates.
     SplitNotNoticed,
     /// `XADD` does not write the entry to a large stream.
     StreamEntryLost,
     /// `XREADGROUP` does not store which entries the group has read.
     StreamEntryRepeated,
-    /// `XREADGROUP` delivers entries that do not become pending.
+    /// `XREADGROUP` delivers entries without adding them to the pending entries list.
     PendingEntryLost,
-    /// `XACK` does not write.
+    /// `XACK` does not persist the acknowledgment.
     AcknowledgmentLost,
     /// The elements of deleted collections are not removed.
     ElementsNotRemoved,
-    /// What a blocked client pops stays in the list.
+    /// An element popped by a blocked client is not removed from the list.
     BlockedPopNotWritten,
-    /// A leader evicts a key only from its own store.
+    /// A leader evicts a key locally without replicating the eviction.
     EvictionNotLogged,
 }
 
 impl Planted {
-    /// All bugs.
+    /// Every bug that can be injected.
     pub const ALL: [Planted; 25] = [
         Planted::AckBeforeSync,
         Planted::CommitMiscounted,
@@ -100,7 +102,7 @@ pub fn plant(bug: Option<Planted>) {
     BUG.set(bug);
 }
 
-/// Whether this bug is injected on this thread.
+/// Returns whether `bug` is enabled on the current thread.
 pub fn is_planted(bug: Planted) -> bool {
     BUG.get() == Some(bug)
 }

@@ -1,7 +1,8 @@
-//! Epoch-based memory reclamation for readers that take no locks.
+//! Epoch-based memory reclamation for lock-free readers.
 //!
-//! A reader calls [`pin`] and then follows a [`Published`] pointer. A writer replaces the value.
-//! The old value is freed once every reader that was pinned at that time has unpinned:
+//! A writer cannot free a value as soon as it has replaced it, because readers may still be using
+//! it. Each reader therefore calls [`pin`] before it follows a [`Published`] pointer. A replaced
+//! value is freed once every reader that was pinned at the time of the replacement has unpinned:
 //!
 //! ```text
 //! reader    pin ──── load ── reads A ───────────── unpin
@@ -9,10 +10,11 @@
 //! reader                       pin ── load ── reads B ──── unpin
 //! ```
 //!
-//! This module is a safe wrapper of `crossbeam-epoch`. No other module uses that crate.
+//! This module is a safe wrapper around `crossbeam-epoch`, and is the only module that uses that
+//! crate.
 //!
-//! In tests under `cfg(loom)` the pointer is loom's, and replaced values are freed only together with their
-//! [`Published`]. So data structures built on it can be model-checked.
+//! Tests under `cfg(loom)` use loom's atomic pointer instead, and keep replaced values until their
+//! [`Published`] is dropped. This allows data structures built on this module to be model-checked.
 //!
 //! # Invariants
 //! * A published value never changes, except through its own interior mutability.
@@ -24,8 +26,9 @@ pub use epoch::{Guard, Published, collect, defer, is_pinned, pin, wait_for_reade
 #[cfg(all(test, loom))]
 pub use kept::{Guard, Published, collect, defer, is_pinned, pin, wait_for_readers};
 
-/// As [`wait_for_readers`], but for about ten seconds. For a full disk, where a remove fails if no
-/// space is freed. Returns false at once if the caller holds a guard.
+/// Waits like [`wait_for_readers`], but for up to about ten seconds. This is used when the disk is
+/// full, where a removal fails unless space can be reclaimed. Returns `false` immediately if the
+/// caller holds a guard.
 pub fn wait_for_slow_readers() -> bool {
     const WAITS: u32 = 20;
     !is_pinned() && (0..WAITS).any(|_| wait_for_readers())
@@ -47,31 +50,32 @@ mod epoch {
     pub use crossbeam_epoch::is_pinned;
     use crossbeam_epoch::{Atomic, Owned, Shared};
 
-    /// Protects everything that its thread has loaded from being freed.
+    /// An epoch guard. Values that the thread loads cannot be freed while the guard is alive.
     pub struct Guard(crossbeam_epoch::Guard);
 
-    /// Marks the thread as reading. Takes a few nanoseconds, or less if the thread is already
-    /// pinned.
+    /// Pins the current thread as an active reader. This takes a few nanoseconds, or less if the
+    /// thread is already pinned.
     #[inline]
     pub fn pin() -> Guard {
         Guard(crossbeam_epoch::pin())
     }
 
     impl Guard {
-        /// Releases what was loaded so far and pins again, so that a long read does not delay
-        /// reclamation. Does nothing while the thread holds another guard.
+        /// Unpins and immediately repins the thread, so that a long read does not delay
+        /// reclamation. Has no effect while the thread holds another guard.
         pub fn repin(&mut self) {
             self.0.repin();
         }
 
-        /// Runs `work` without the pin, so what was loaded may be freed. The thread stays pinned
-        /// while it holds another guard.
+        /// Temporarily unpins the thread while `work` runs, which allows previously loaded values
+        /// to be freed. The thread stays pinned if it holds another guard.
         pub fn unpinned<R>(&mut self, work: impl FnOnce() -> R) -> R {
             self.0.repin_after(work)
         }
 
-        /// Publishes deferred actions and frees what can be freed. Does nothing inside a deferred
-        /// action: each would run the next, and thousands of them would overflow the stack.
+        /// Publishes this thread's deferred actions and runs any that are ready. Does nothing
+        /// inside a deferred action, because each action would recursively run the next, and
+        /// thousands of them would overflow the stack.
         fn flush(&self) {
             if !ACTING.get() {
                 self.0.flush();
@@ -80,12 +84,13 @@ mod epoch {
     }
 
     thread_local! {
-        /// Whether a deferred action runs on this thread.
+        /// Whether this thread is currently running a deferred action.
         static ACTING: Cell<bool> = const { Cell::new(false) };
     }
 
-    /// Runs `action` once all current guards are gone. It runs in a later [`pin`], unpin or
-    /// [`Published::replace`] of any thread, so it should be short.
+    /// Schedules `action` to run once all existing guards have been dropped. It should be short,
+    /// because it runs on an arbitrary thread during a later [`pin`], unpin or
+    /// [`Published::replace`].
     pub fn defer(guard: &Guard, action: impl FnOnce() + Send + 'static) {
         guard.0.defer(move || {
             let outer = ACTING.replace(true);
@@ -95,15 +100,17 @@ mod epoch {
         guard.flush();
     }
 
-    /// Frees what can be freed now. An idle store calls this, as no reader would do it.
+    /// Frees retired values that are no longer in use. An idle store must call this because it has
+    /// no readers to trigger collection.
     pub fn collect() {
         crossbeam_epoch::pin().flush();
     }
 
-    /// Waits until all current guards are gone. Returns false after half a second, for example if
-    /// the caller holds a guard.
+    /// Waits until all existing guards have been dropped. Returns `false` after a timeout of half a
+    /// second, for example if the caller itself holds a guard.
     pub fn wait_for_readers() -> bool {
-        /// The number of checks without a pause, and of all checks. A pause takes a millisecond.
+        /// The number of polls before the loop starts sleeping, and the total number of polls. Each
+        /// sleep lasts one millisecond.
         const LOOKS: (u32, u32) = (64, 500);
         let gone = Arc::new(AtomicBool::new(false));
         let noted = Arc::clone(&gone);
@@ -120,7 +127,7 @@ mod epoch {
         false
     }
 
-    /// A pointer to a value or to nothing, read without a lock.
+    /// A nullable atomic pointer to an owned value, which can be read without locking.
     pub struct Published<T: Send + Sync + 'static>(Atomic<T>);
 
     impl<T: Send + Sync + 'static> Published<T> {
@@ -135,33 +142,37 @@ mod epoch {
         #[inline]
         pub fn load<'g>(&'g self, guard: &'g Guard) -> Option<&'g T> {
             let shared = self.0.load(Ordering::Acquire, &guard.0);
-            // SAFETY: a non-null pointer here came from `Owned::new` and was published with
-            // release ordering, so it points at a whole `T`. It is freed either by `drop`, which
-            // the borrow of `self` excludes, or by a `replace`, which defers that until `guard`,
-            // pinned before the load and borrowed for as long as the result, is gone.
+            // SAFETY: a non-null pointer came from `Owned::new` and was published with release
+            // ordering, so it points to a fully initialized `T`. The value cannot be freed by
+            // `drop` while `self` is borrowed. `replace` defers freeing it until `guard` is
+            // dropped, and `guard` was pinned before the load and outlives the returned reference.
             unsafe { shared.as_ref() }
         }
 
-        /// Replaces the value. The old value is freed when its readers have left.
+        /// Atomically replaces the value. The old value is freed once all readers that could see it
+        /// have unpinned.
         pub fn replace(&self, value: Option<T>, guard: &Guard) {
             let new = value.map_or(Shared::null(), |value| Owned::new(value).into_shared(&guard.0));
             let old = self.0.swap(new, Ordering::AcqRel, &guard.0);
             if old.is_null() {
                 return;
             }
-            // SAFETY: the swap took `old` out, so no later load can see it, and only this one swap
-            // did, so it is retired once. `T: Send + 'static`, so any thread may drop it any time.
+            // SAFETY: the swap unlinked `old`, so no later load can observe it. Only this swap
+            // returned it, so it is retired exactly once. `T: Send + 'static` allows any thread to
+            // drop it at any time.
             unsafe { guard.0.defer_destroy(old) };
             guard.flush();
         }
 
-        /// Removes the value. It is freed when its readers have left and the thread has retired
-        /// more values. Cheaper than [`replace`](Published::replace) for small values that are
-        /// replaced often.
+        /// Clears the pointer without flushing deferred work. The old value is freed once its
+        /// readers have unpinned and this thread has retired more values. This is cheaper than
+        /// [`replace`](Published::replace) for small, frequently replaced values.
         pub fn withdraw(&self, guard: &Guard) {
             let old = self.0.swap(Shared::null(), Ordering::AcqRel, &guard.0);
             if !old.is_null() {
-                // SAFETY: as in `replace`.
+                // SAFETY: this swap alone unlinked `old`, so no later load can observe it and it is
+                // retired exactly once. `T: Send + 'static` allows any thread to drop it at any
+                // time.
                 unsafe { guard.0.defer_destroy(old) };
             }
         }
@@ -170,9 +181,9 @@ mod epoch {
     impl<T: Send + Sync + 'static> Drop for Published<T> {
         fn drop(&mut self) {
             let last = mem::replace(&mut self.0, Atomic::null());
-            // SAFETY: every borrow handed out by `load` also borrows `self`, which is now held
-            // exclusively. So no other thread sees the value. It was not retired, as it is still
-            // here.
+            // SAFETY: every reference returned by `load` borrows `self`, which is now borrowed
+            // exclusively, so no other thread can access the value. It was still the current value,
+            // so it has not been retired.
             drop(unsafe { last.try_into_owned() });
         }
     }
@@ -200,20 +211,22 @@ mod kept {
         }
     }
 
-    /// Always false: the model does not track guards.
+    /// Always returns `false`, because the loom model does not track guards.
     pub fn is_pinned() -> bool {
         false
     }
 
-    /// Frees nothing.
+    /// Does nothing, because the loom model keeps replaced values until their pointer is dropped.
     pub fn collect() {}
 
-    /// Always false: to the model, some reader never leaves.
+    /// Always returns `false`, because the loom model assumes that some reader stays pinned
+    /// forever.
     pub fn wait_for_readers() -> bool {
         false
     }
 
-    /// Never runs `action`: to the model, some reader never leaves.
+    /// Leaks `action` without running it, because the loom model assumes that some reader stays
+    /// pinned forever.
     pub fn defer(_guard: &Guard, action: impl FnOnce() + Send + 'static) {
         std::mem::forget(action);
     }
@@ -223,11 +236,11 @@ mod kept {
         retired: Mutex<Vec<Retired<T>>>,
     }
 
-    /// A replaced value, kept until the end. A pointer and not a `Box`, as readers may still use
-    /// it.
+    /// A replaced value, kept until its `Published` is dropped. It is a raw pointer instead of a
+    /// `Box` because readers may still hold references to it.
     struct Retired<T>(*mut T);
 
-    // SAFETY: the pointer owns its `T` as a `Box` would, and a `Box<T>` may go where `T` may.
+    // SAFETY: the pointer owns its `T` like a `Box` does, and `Box<T>` is `Send` whenever `T` is.
     unsafe impl<T: Send> Send for Retired<T> {}
 
     impl<T: Send + Sync + 'static> Published<T> {
@@ -242,12 +255,12 @@ mod kept {
 
         pub fn load<'g>(&'g self, _guard: &'g Guard) -> Option<&'g T> {
             let pointer = self.current.load(Ordering::Acquire);
-            // SAFETY: a non-null pointer came from `Box::into_raw`, was published with release
-            // ordering and is freed only by `drop`, which the borrow of `self` excludes.
+            // SAFETY: a non-null pointer came from `Box::into_raw` and was published with release
+            // ordering. Only `drop` frees it, which cannot run while `self` is borrowed.
             unsafe { pointer.as_ref() }
         }
 
-        /// Replaces the value and keeps the old one until the end.
+        /// Replaces the value, keeping the old one alive until `self` is dropped.
         pub fn replace(&self, value: Option<T>, _guard: &Guard) {
             let new = value.map_or(ptr::null_mut(), |value| Box::into_raw(Box::new(value)));
             let old = self.current.swap(new, Ordering::AcqRel);
@@ -255,7 +268,7 @@ mod kept {
             retired.push(Retired(old));
         }
 
-        /// Removes the value and keeps it until the end.
+        /// Clears the pointer, keeping the old value alive until `self` is dropped.
         pub fn withdraw(&self, guard: &Guard) {
             self.replace(None, guard);
         }
@@ -266,8 +279,9 @@ mod kept {
             let last = Retired(self.current.with_mut(|pointer| *pointer));
             let retired = self.retired.get_mut().unwrap_or_else(PoisonError::into_inner);
             for Retired(pointer) in retired.drain(..).chain([last]).filter(|r| !r.0.is_null()) {
-                // SAFETY: the pointer came from `Box::into_raw`; a swap, or this exclusive borrow,
-                // made it ours alone; no borrow from `load` is left, as each borrows `self`.
+                // SAFETY: the pointer came from `Box::into_raw`, and either a swap or this
+                // exclusive borrow gave us sole ownership. No reference from `load` remains,
+                // because each one borrows `self`.
                 drop(unsafe { Box::from_raw(pointer) });
             }
         }
@@ -283,7 +297,7 @@ mod tests {
 
     use super::*;
 
-    /// Counts how often it was dropped, and makes a use after the drop visible.
+    /// A test value that counts drops and exposes use after drop.
     struct Probe {
         drops: Arc<AtomicUsize>,
         intact: bool,
@@ -302,7 +316,8 @@ mod tests {
         }
     }
 
-    /// Pins and unpins until `done`, as the collector frees in steps.
+    /// Repeatedly pins and unpins until `done` returns `true`, because the collector frees values
+    /// incrementally.
     fn churn_until(done: impl Fn() -> bool) {
         aryavarth_testkit::eventually("everything is reclaimed", || {
             (0..1_000).for_each(|_| defer(&pin(), || ()));
@@ -374,8 +389,8 @@ mod tests {
         churn_until(|| ran.load(Ordering::SeqCst));
     }
 
-    /// Like segments that are removed while a reader is pinned for long: each clears its entry in a
-    /// table.
+    /// Models many segments being removed during a long read. Each deferred action retires another
+    /// value, and this must not overflow the stack.
     #[test]
     fn actions_that_retire_something_themselves_are_not_nested() {
         const ACTIONS: usize = 20_000;

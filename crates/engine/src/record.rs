@@ -1,4 +1,4 @@
-//! The bytes of one record, the unit of the log.
+//! The on-disk format of a log record.
 //!
 //! ```text
 //!  0        4          8                16         20       22      24     25      26       28
@@ -13,20 +13,22 @@
 //!  +-----------------+------------------+---------------------------------------------------+
 //! ```
 //!
-//! All numbers are little-endian. `crc` is the CRC-32C (Castagnoli, as in RFC 3720) of all bytes
-//! after it, padding included. Its start value depends on the store, the segment and the offset, so
-//! a valid record in the wrong place is rejected.
+//! All integers are little-endian. `crc` is the CRC-32C (Castagnoli, as in RFC 3720) of all the
+//! bytes that follow it, including the padding. Its seed depends on the store, the segment and the
+//! offset, so an otherwise valid record at the wrong position is rejected.
 //!
-//! `unsynced` is the distance from the last byte known to be synced to this record when it was
-//! written, in units of 8 bytes. Recovery uses it to distinguish a torn tail from corruption. Flag MORE
-//! means that the next record belongs to the same batch. The upper four bits of `flags` are the tag
-//! of the value. Flag COMPRESSED is described in [`stored`]. With flag EMPTY_KEY the key has no bytes, and
-//! the field of its length is 0.
+//! `unsynced` is the distance, in units of 8 bytes, from the end of the synced data to this record
+//! at the time it was written. Recovery uses it to distinguish a torn tail from corruption.
+//!
+//! The upper four bits of `flags` hold the value's tag. The MORE flag means that the next record
+//! belongs to the same batch. The COMPRESSED flag is described in [`stored`]. The EMPTY_KEY flag
+//! marks a zero-length key, in which case the key length field is 0.
 //!
 //! # Invariants
-//! - A record starts at a multiple of 8, and its length is a multiple of 8.
-//! - Kind 0 is never written, so zeros are not a record.
-//! - The records of a batch are adjacent in one segment. All but the last have flag MORE.
+//! - A record's offset and length are both multiples of 8.
+//! - Kind 0 is never written, so zeroed space cannot be mistaken for a record.
+//! - The records of a batch are contiguous within one segment, and all but the last have the MORE
+//!   flag.
 
 pub(crate) mod checksum;
 #[cfg(feature = "server")]
@@ -39,43 +41,46 @@ pub use self::stored::{MAX_COMPRESSED_VALUE, Stored};
 use crate::ids::{KeyspaceNumber, SegmentId, Sequence, ShardId, UnixMillis, ValueTag, align};
 use crate::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
 
-/// Length of the fixed part in bytes.
+/// Length of the fixed-size record header in bytes.
 pub const HEADER_LENGTH: usize = 28;
 const EXPIRY_LENGTH: usize = 8;
 const FLAG_MORE: u8 = 1;
 const FLAG_EXPIRES: u8 = 2;
 const FLAG_COMPRESSED: u8 = 4;
 const FLAG_EMPTY_KEY: u8 = 8;
-/// Position of the tag in the flags.
+/// Bit offset of the value tag within the flags byte.
 const TAG_SHIFT: u32 = 4;
 const TAG_BITS: u8 = ValueTag::MAX << TAG_SHIFT;
 
-/// What a record does to its key.
+/// The type of a log record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Sets the value of the key.
     Set = 1,
-    /// Removes the key: a tombstone.
+    /// A tombstone, which removes the key.
     Remove = 2,
-    /// Starts an entry of a replicated log. The rest of the batch are the entry's effects. Its key
-    /// is no user key.
+    /// Starts an entry of a replicated log. The remaining records of the batch are the entry's
+    /// effects. The record's key is internal.
     Entry = 3,
-    /// The state of a replicated log: vote, purged and truncated entries. Its key is no user key.
+    /// Stores the state of a replicated log: the vote, and which entries were purged or truncated.
+    /// The record's key is internal.
     State = 4,
-    /// Changes when the key expires. The value remains in an older record, at a [`ValuePlace`].
+    /// Changes the key's expiry time without rewriting its value, which remains in the older record
+    /// identified by a [`ValuePlace`].
     Deadline = 5,
-    /// The dictionary for the compressed values of its segment. Its key is no user key.
+    /// Stores the compression dictionary for its segment. The record's key is internal.
     Dictionary = 6,
 }
 
 impl Kind {
-    /// Whether the key has a value after this record.
+    /// Returns whether the key has a value after a record of this kind is applied.
     pub fn gives_value(self) -> bool {
         matches!(self, Kind::Set | Kind::Deadline)
     }
 }
 
-/// The place of the record that holds the value of a [`Deadline`](Kind::Deadline) record.
+/// A pointer from a [`Deadline`](Kind::Deadline) record to the older record that holds the key's
+/// value.
 ///
 /// ```text
 ///  0             8            16           24            32
@@ -86,7 +91,7 @@ impl Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ValuePlace {
     pub segment: SegmentId,
-    /// Offset in the segment's file, in bytes.
+    /// Byte offset of the record within the segment file.
     pub offset: u64,
     /// Length of the record in bytes.
     pub length: u64,
@@ -105,7 +110,8 @@ impl ValuePlace {
         bytes
     }
 
-    /// The place of the value of `record`. `None` if the record itself holds the value.
+    /// Extracts the value pointer from a deadline record. Returns `None` if `record` holds its own
+    /// value.
     pub fn of(record: &Record<'_>) -> Option<ValuePlace> {
         let is_elsewhere = record.kind == Kind::Deadline && record.value.len() == Self::LENGTH;
         is_elsewhere.then(|| ValuePlace::decode(record.value))
@@ -142,30 +148,31 @@ pub struct Record<'a> {
     pub keyspace: KeyspaceNumber,
     pub sequence: Sequence,
     pub expires_at: Option<UnixMillis>,
-    /// [`ValueTag::PLAIN`] if the key has no value after this record.
+    /// The value's type tag, or [`ValueTag::PLAIN`] if the record leaves the key without a value.
     pub tag: ValueTag,
     pub key: &'a [u8],
-    /// Empty for a tombstone.
+    /// The value bytes, which are empty for a tombstone.
     pub value: &'a [u8],
 }
 
-/// Why bytes are not a record.
+/// The reason why a record could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Malformed {
     /// The header is all zeros: nothing was written here.
     Empty,
-    /// The data ends within the record.
+    /// The data ends partway through the record.
     Short,
     /// A field has an invalid value.
     Field(&'static str),
-    /// The checksum does not match: the bytes changed, or they belong in another place.
+    /// The checksum does not match, because the bytes are corrupt or were written for a different
+    /// position.
     Checksum,
     /// The checksum matches, but the value cannot be decompressed.
     Compressed,
 }
 
 impl Malformed {
-    /// The error text for users.
+    /// Returns a user-facing description of the error.
     pub fn describe(self) -> String {
         match self {
             Malformed::Empty => "nothing is written where a record should be".to_owned(),
@@ -179,7 +186,7 @@ impl Malformed {
     }
 }
 
-/// The start value of a segment's checksums, which binds records to their segment.
+/// The seed for a segment's checksums, which makes records valid only in that segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Salt(u32);
 
@@ -190,24 +197,26 @@ impl Salt {
 
     #[inline]
     fn checksum(self, offset: u64, body: &[u8]) -> u32 {
-        // Distinct starting values give distinct checksums of the same bytes.
+        // Mix the offset into the seed, so that the same bytes have a different checksum at each
+        // position.
         checksum::append(self.0 ^ (offset / 8) as u32, body)
     }
 }
 
-/// The encoded length of a record with these lengths of key and value.
+/// Returns the encoded size in bytes, including padding, of a record with the given key and value
+/// lengths.
 pub fn encoded_length(key: usize, value: usize, expires_at: Option<UnixMillis>) -> u64 {
     let expiry = if expires_at.is_some() { EXPIRY_LENGTH } else { 0 };
     align((HEADER_LENGTH + expiry + key + value) as u64)
 }
 
-/// Appends the encoded record to `out`, for offset `offset` of the segment with `salt`. All of the
-/// segment below `synced_to` is known to be synced.
+/// Encodes `record` and appends it to `out`. The encoding is valid only at `offset` in the segment
+/// with the given `salt`. `synced_to` is the offset up to which that segment is known to be synced.
 pub fn encode(out: &mut Vec<u8>, record: &Record<'_>, salt: Salt, offset: u64, synced_to: u64) {
     encode_as(out, (record, None), salt, offset, synced_to);
 }
 
-/// As [`encode`], but stores the `compressed` form of the value if there is one.
+/// Encodes a record like [`encode`], but stores the `compressed` form of the value if one is given.
 #[inline(always)]
 pub fn encode_as(
     out: &mut Vec<u8>,
@@ -260,15 +269,16 @@ pub fn encode_as(
     out[start..start + 4].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// The decoded fixed part of a record. Its fields are plausible, but the checksum has not been
-/// checked.
+/// A decoded record header. Its fields have passed sanity checks, but the checksum has not been
+/// verified yet.
 #[derive(Clone, Copy, Debug)]
 pub struct Header {
     checksum: u32,
     unsynced: u32,
     sequence: Sequence,
     value_length: u32,
-    /// Less than `value_length` if the value is compressed.
+    /// The value's length on disk in bytes, which is less than `value_length` if the value is
+    /// compressed.
     stored_length: u32,
     key_length: usize,
     shard: ShardId,
@@ -281,13 +291,13 @@ fn u16_at(bytes: &[u8], at: usize) -> u16 {
     u16::from_le_bytes([bytes[at], bytes[at + 1]])
 }
 
-/// Reads a little-endian number.
+/// Reads a little-endian `u32` at offset `at`.
 #[inline]
 pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
-/// Reads a little-endian number.
+/// Reads a little-endian `u64` at offset `at`.
 pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from(u32_at(bytes, at)) | u64::from(u32_at(bytes, at + 4)) << 32
 }
@@ -296,7 +306,8 @@ impl Header {
     /// Decodes the first [`HEADER_LENGTH`] bytes of a record.
     ///
     /// # Errors
-    /// Any but [`Malformed::Checksum`], which needs the whole record.
+    /// Fails if the header is truncated, zeroed or has an invalid field. Never returns
+    /// [`Malformed::Checksum`], because verifying the checksum requires the whole record.
     #[inline]
     pub fn decode(bytes: &[u8]) -> Result<Header, Malformed> {
         let bytes = bytes.get(..HEADER_LENGTH).ok_or(Malformed::Short)?;
@@ -359,7 +370,7 @@ impl Header {
         })
     }
 
-    /// Length of the whole record in bytes.
+    /// Returns the length of the whole record in bytes, including padding.
     pub fn record_length(&self) -> u64 {
         align((self.key_start() + self.key_length + self.stored_length as usize) as u64)
     }
@@ -368,12 +379,12 @@ impl Header {
         self.kind
     }
 
-    /// Not checked by the checksum.
+    /// Returns the record's keyspace number, without verifying the checksum.
     pub fn keyspace(&self) -> KeyspaceNumber {
         self.keyspace
     }
 
-    /// The length of the value when it is not compressed.
+    /// Returns the uncompressed length of the value in bytes.
     pub fn value_length(&self) -> usize {
         self.value_length as usize
     }
@@ -382,7 +393,7 @@ impl Header {
         self.flags & FLAG_COMPRESSED != 0
     }
 
-    /// The tag of the value. Not checked by the checksum, as the next one.
+    /// Returns the value's type tag, without verifying the checksum.
     pub fn tag(&self) -> ValueTag {
         ValueTag::new(self.flags >> TAG_SHIFT)
     }
@@ -391,12 +402,13 @@ impl Header {
         self.flags & FLAG_EXPIRES != 0
     }
 
-    /// The position of the key within the record.
+    /// Returns the byte range of the key within the record.
     pub fn key_range(&self) -> std::ops::Range<usize> {
         self.key_start()..self.key_start() + self.key_length
     }
 
-    /// The offset below which all was known to be synced when this record was written at `offset`.
+    /// Returns the offset up to which the segment was known to be synced when this record was
+    /// written at `offset`.
     pub fn synced_to(&self, offset: u64) -> u64 {
         offset.saturating_sub(u64::from(self.unsynced) * 8)
     }
@@ -405,19 +417,19 @@ impl Header {
         HEADER_LENGTH + if self.flags & FLAG_EXPIRES != 0 { EXPIRY_LENGTH } else { 0 }
     }
 
-    /// The sequence. Not checked by the checksum.
+    /// Returns the record's sequence number, without verifying the checksum.
     pub fn sequence(&self) -> Sequence {
         self.sequence
     }
 
-    /// The sequence, and when the record at the start of `bytes` expires. Not checked by the
-    /// checksum.
+    /// Returns the sequence number and expiry time of the record at the start of `bytes`, without
+    /// verifying the checksum.
     pub fn sequence_and_expiry(&self, bytes: &[u8]) -> (Sequence, Option<UnixMillis>) {
         let expires = self.flags & FLAG_EXPIRES != 0;
         (self.sequence, expires.then(|| UnixMillis(u64_at(bytes, HEADER_LENGTH))))
     }
 
-    /// The record in `bytes`, which has exactly its length. Does not check the checksum.
+    /// Interprets `bytes` as this header's complete record, without verifying the checksum.
     pub fn view<'a>(&self, bytes: &'a [u8]) -> Stored<'a> {
         let (sequence, expires_at) = self.sequence_and_expiry(bytes);
         let value_start = self.key_range().end;
@@ -434,14 +446,16 @@ impl Header {
         })
     }
 
-    /// As [`view`](Header::view), for `bytes` that end within a value which is not compressed.
+    /// Interprets a partial record like [`view`](Header::view). `bytes` may end partway through the
+    /// value, which must be uncompressed.
     pub fn view_start<'a>(&self, bytes: &'a [u8]) -> Record<'a> {
         let stored_length = (bytes.len() - self.key_range().end) as u32;
         Header { stored_length, ..*self }.view(bytes).without_decompression()
     }
 
-    /// Replaces key and stored value in a corrupt record. `None` unless the checksum then matches, which
-    /// proves that this was the original content.
+    /// Tries to repair a corrupt record by substituting the given key and stored value. Returns the
+    /// repaired bytes only if the checksum then matches, which confirms that they are the original
+    /// contents.
     pub fn restored(
         &self,
         mut bytes: Vec<u8>,
@@ -462,10 +476,11 @@ impl Header {
         self.check(&bytes, salt, offset).is_ok().then_some(bytes)
     }
 
-    /// The record at the start of `bytes`, after a check of its checksum.
+    /// Verifies the checksum and returns the record at the start of `bytes`.
     ///
     /// # Errors
-    /// [`Malformed::Short`] or [`Malformed::Checksum`].
+    /// Returns [`Malformed::Short`] if the record is truncated, or [`Malformed::Checksum`] if the
+    /// checksum does not match.
     #[inline]
     pub fn check<'a>(
         &self,
@@ -481,11 +496,11 @@ impl Header {
     }
 }
 
-/// Decodes and checks the record at the start of `bytes`, which are at `offset` of a segment. A
-/// compressed value stays so.
+/// Decodes and verifies the record at the start of `bytes`, which were read from `offset` in a
+/// segment. Does not decompress the value.
 ///
 /// # Errors
-/// Why the bytes are not a record.
+/// Fails if the bytes are not a valid record.
 #[cfg(any(test, feature = "simulation"))]
 pub fn decode(bytes: &[u8], salt: Salt, offset: u64) -> Result<(Header, Record<'_>), Malformed> {
     let header = Header::decode(bytes)?;
@@ -519,7 +534,7 @@ mod tests {
         bytes.iter().map(|b| format!("{b:02x}")).collect::<Vec<_>>().join(" ")
     }
 
-    /// The example of `docs/format.md`.
+    /// Checks that the example in `docs/format.md` matches the actual encoding.
     #[test]
     fn the_drawing_is_the_bytes() {
         let mut out = Vec::new();

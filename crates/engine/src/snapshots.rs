@@ -1,12 +1,14 @@
-//! The snapshots of a store: their limits, and the removed segments that they still need.
+//! Tracks a store's snapshots, enforces their resource limits, and retains the compacted segments
+//! that they still need.
 //!
 //! ```text
 //!  snapshot 5 begins ─▶ compaction removes a segment ─▶ snapshot 5 ends, or exceeds a limit
 //!                       from the manifest               ─▶ the file of the segment is deleted
 //! ```
 //!
-//! Snapshots have ascending numbers. The oldest one ends first, so one number says which have
-//! ended. After a crash, the next opening deletes the files, because the manifest lacks them.
+//! Snapshots are numbered in ascending order and are invalidated oldest first, so a single number
+//! identifies all that have been invalidated. Retained segments are no longer in the manifest, so
+//! recovery deletes their files after a crash.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,13 +18,14 @@ use std::time::Duration;
 use crate::log::Segment;
 use crate::options::Options;
 
-/// Which snapshots have ended, and how much memory the others use. Shared with the indexes.
+/// Tracks which snapshots have been invalidated and how much memory the others use. Shared with the
+/// indexes.
 #[derive(Debug)]
 pub struct Limits {
     newest: AtomicU64,
-    /// Snapshots up to this number have ended.
+    /// All snapshots up to and including this number have been invalidated.
     ended: AtomicU64,
-    /// Memory for the former entries of hashed indexes, in bytes.
+    /// Bytes of memory used by the old hash index entries that are retained for snapshots.
     memory: AtomicU64,
     most_memory: u64,
 }
@@ -34,7 +37,7 @@ impl Limits {
         Limits { newest: zero(), ended: zero(), memory: zero(), most_memory }
     }
 
-    /// Whether the snapshot with this number has ended.
+    /// Returns whether the snapshot with this number has been invalidated.
     #[inline]
     pub fn has_ended(&self, number: u64) -> bool {
         number <= self.ended.load(Ordering::SeqCst)
@@ -44,14 +47,15 @@ impl Limits {
         self.ended.fetch_max(number, Ordering::SeqCst);
     }
 
-    /// Counts memory that an index keeps. If it exceeds the limit, all snapshots end.
+    /// Accounts for memory that an index retains for snapshots. Invalidates all snapshots if the
+    /// total exceeds the limit.
     pub fn take_memory(&self, bytes: u64) {
         if self.memory.fetch_add(bytes, Ordering::Relaxed) + bytes > self.most_memory {
             self.end(self.newest.load(Ordering::SeqCst));
         }
     }
 
-    /// Whether an index keeps former entries.
+    /// Returns whether any index is retaining old entries for snapshots.
     pub fn use_memory(&self) -> bool {
         self.memory.load(Ordering::Relaxed) > 0
     }
@@ -61,7 +65,7 @@ impl Limits {
     }
 }
 
-/// The snapshots of a store.
+/// The registry of a store's active snapshots and the segments retained for them.
 #[derive(Debug)]
 pub struct Snapshots {
     pub limits: Arc<Limits>,
@@ -72,16 +76,16 @@ pub struct Snapshots {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The snapshots that have not ended, with the times at which they began.
+    /// The start time of each active snapshot, by snapshot number.
     begun: BTreeMap<u64, Duration>,
     kept: Vec<Kept>,
 }
 
-/// A segment that was removed from the manifest, but has records for snapshots.
+/// A segment that has been removed from the manifest but that snapshots may still read.
 #[derive(Debug)]
 struct Kept {
     segment: Arc<Segment>,
-    /// The newest snapshot when the segment was removed.
+    /// The number of the newest snapshot at the time the segment was removed.
     newest: u64,
     bytes: u64,
 }
@@ -103,7 +107,8 @@ impl Snapshots {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Begins a snapshot at time `now`. From here on, no segment that it may need is deleted.
+    /// Registers a snapshot that starts at `now` and returns its number. No segment that it may
+    /// need is deleted while it is active.
     pub fn begin(&self, now: Duration) -> u64 {
         let mut state = self.state();
         let number = self.limits.newest.load(Ordering::SeqCst) + 1;
@@ -112,23 +117,24 @@ impl Snapshots {
         number
     }
 
-    /// Ends a snapshot that is no longer used.
+    /// Unregisters a snapshot that is no longer in use.
     pub fn end(&self, number: u64) {
         self.state().begun.remove(&number);
     }
 
-    /// Ends all snapshots, because the disk is full or the store is being closed.
+    /// Invalidates all snapshots. Called when the disk is full or the store is closing.
     pub fn end_all(&self) {
         self.limits.end(self.limits.newest.load(Ordering::SeqCst));
     }
 
-    /// Whether a snapshot exists that has not ended.
+    /// Returns whether any snapshot is still active.
     pub fn exist(&self) -> bool {
         let newest = self.state().begun.last_key_value().map(|(number, _)| *number);
         newest.is_some_and(|newest| !self.limits.has_ended(newest))
     }
 
-    /// Keeps a segment that was just removed from the manifest, if a snapshot may need it.
+    /// Retains a segment that was just removed from the manifest if a snapshot may need it. Returns
+    /// whether it was retained.
     pub fn keep(&self, segment: &Arc<Segment>) -> bool {
         let mut state = self.state();
         let Some((&newest, _)) = state.begun.last_key_value() else { return false };
@@ -141,7 +147,8 @@ impl Snapshots {
         true
     }
 
-    /// Ends the snapshots that exceed a limit. Returns the segments that none needs any more.
+    /// Invalidates snapshots that exceed the space or time limit, and returns the segments that no
+    /// snapshot needs any more.
     pub fn take_unneeded(&self, now: Duration) -> Vec<Arc<Segment>> {
         let mut state = self.state();
         let State { begun, kept } = &mut *state;

@@ -8,15 +8,17 @@ use crate::log::Segments;
 use crate::options::Maintenance;
 use crate::store::signals::Signals;
 
-/// Bytes of work between two checks of the clock.
+/// Number of bytes of background work between checks of the clock.
 const CHECKED_EACH: u64 = 256 << 10;
-/// The credit of writers for a byte of work that frees little or nothing, such as a checkpoint.
+/// The minimum number of bytes that writers may append per byte of background work. It applies to
+/// work that frees little or no space, such as a checkpoint.
 const LEAST_CREDIT_RATE: f64 = 1.0 / 16.0;
-/// How often a pause checks whether it must end.
+/// How often a throttled thread wakes up to check whether it should resume early.
 const NAP: Duration = Duration::from_millis(20);
 
-/// Limits background work to a number of bytes per second, and to less while other threads need the
-/// CPU. Neither limit applies while compaction is [urgent](crate::compaction::backpressure).
+/// Limits background work to a fixed number of bytes per second, and slows it further while other
+/// threads need the CPU. Neither limit applies while compaction is
+/// [urgent](crate::compaction::backpressure).
 pub struct Throttle<'a> {
     segments: &'a Segments,
     signals: &'a Signals,
@@ -28,12 +30,12 @@ pub struct Throttle<'a> {
     /// The factor applied to the delays of `cpu`. 0 disables them.
     yielding: f64,
     cpu: CpuThrottle,
-    /// Bytes that writers may append for a byte of work.
+    /// Number of bytes that writers may append for each byte of background work.
     credit_rate: f64,
 }
 
 impl<'a> Throttle<'a> {
-    /// Limits only the bytes per second.
+    /// Creates a throttle that limits work to `budget` bytes per second, without yielding the CPU.
     pub fn new(
         segments: &'a Segments,
         signals: &'a Signals,
@@ -56,7 +58,7 @@ impl<'a> Throttle<'a> {
         }
     }
 
-    /// Also applies the delays of [`CpuThrottle`], multiplied by `yielding`. With 1.0 the work
+    /// Enables the delays of [`CpuThrottle`], scaled by `yielding`. With a factor of 1.0, the work
     /// yields fully to other threads.
     pub fn yielding(self, yielding: f64) -> Throttle<'a> {
         Throttle { yielding, ..self }
@@ -67,7 +69,7 @@ impl<'a> Throttle<'a> {
         Throttle { credit_rate: rate.max(LEAST_CREDIT_RATE), ..self }
     }
 
-    /// Gives writers the credit for the work since the last pause.
+    /// Grants writers the write credit earned by the work done since the last pause.
     pub fn grant_credit(&mut self) {
         let work = std::mem::take(&mut self.unchecked);
         self.segments.credit.grant((work as f64 * self.credit_rate) as u64);
@@ -79,21 +81,21 @@ impl<'a> Throttle<'a> {
         self.unchecked += bytes;
     }
 
-    /// Whether it is time to call [`pause`](Throttle::pause).
+    /// Returns whether enough work has been done that [`pause`](Throttle::pause) should be called.
     pub fn is_due(&self) -> bool {
         self.unchecked >= CHECKED_EACH
     }
 
-    /// Sleeps until both limits allow more work.
+    /// Sleeps until both the throughput limit and the CPU limit allow more work.
     pub fn pause(&mut self) {
         self.grant_credit();
         if self.maintenance == Maintenance::Background {
-            // The recorded time is valid for a second or two only, and background work may take
-            // longer.
+            // Refresh the persisted expiry clock, which stays valid for only a second or two, while
+            // background work can take longer.
             expiry::record_clock(self.segments);
         }
         if self.segments.credit.is_urgent() {
-            // No later pause makes up for this work.
+            // Reset the accounting, so that later pauses do not compensate for urgent work.
             (self.started, self.spent, self.yielding) = (self.segments.disk.monotonic(), 0, 0.0);
             return;
         }

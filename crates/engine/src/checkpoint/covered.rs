@@ -15,12 +15,13 @@ use crate::reclaim::pin;
 /// The state of all segments and keyspaces when a checkpoint begins.
 pub(super) struct Covered<'a> {
     segments: &'a Segments,
-    /// Each with the sequence up to which its records were removed. If it is cleared while its
-    /// tables are copied, they are not used. All its valid records then come after the covered
-    /// ones.
+    /// Each keyspace, with the sequence number up to which it has been cleared. If a keyspace is
+    /// cleared again while its tables are being copied, recovery ignores those tables. That is safe
+    /// because all of its valid records then follow the covered part of the log.
     pub(super) keyspaces: Vec<(Arc<KeyspaceState>, Sequence)>,
-    /// How many ranges were removed before. If a copy lacks a range that was removed later, all valid
-    /// records in it likewise come after the covered ones.
+    /// Number of key ranges removed before the checkpoint began. The checkpoint may safely lack a
+    /// range that is removed later, because all valid records in that range follow the covered part
+    /// of the log.
     pub(super) removals: u64,
     before: Vec<(Arc<Segment>, SegmentRecord)>,
 }
@@ -29,8 +30,8 @@ impl Covered<'_> {
     pub(super) fn now(checkpointer: &Checkpointer) -> Covered<'_> {
         let Checkpointer { contents, replicas, log_end, .. } = checkpointer;
         let segments = &*contents.segments;
-        // The lock excludes writes between append and apply, so counts and offsets agree. It also
-        // excludes changes of the list of keyspaces.
+        // While this lock is held, no write is between its append and apply steps, so usage counts
+        // and offsets are consistent. The set of keyspaces cannot change either.
         let appender = log_end.lock();
         let keyspaces = contents.keyspaces.all().into_iter();
         let keyspaces = keyspaces.map(|keyspace| {
@@ -40,7 +41,8 @@ impl Covered<'_> {
         let keyspaces = keyspaces.collect();
         let removals = segments.keyspaces(Catalog::removals);
         let all = segments.all();
-        // A segment that was created ahead of need has no records that could follow an entry.
+        // Ignore preallocated empty segments, because they contain no records that could follow a
+        // pending entry.
         let is_used =
             |segment: &&Arc<Segment>| segment.role == Role::Log && segment.records_length() > 0;
         let newest = all.iter().filter(is_used).map(|log| log.id).max();
@@ -56,14 +58,15 @@ impl Covered<'_> {
                 usage: segment.usage_with_originals(),
             };
             match (segment.role, gap) {
-                // Its records are counted again during the replay.
+                // This segment will be replayed in full, which recomputes its usage.
                 (Role::Log, Some(gap)) if segment.id > gap => {
                     (record.covered, record.usage) = (HEADER, Usage::default());
                 }
-                // These segments may hide records that are replayed. Keys that are not in the copy
-                // were removed before the gap. This includes segments created before the gap: a
-                // tombstone may have been copied there when the entry was applied, and the entry
-                // may be pending again since the last opening.
+                // Survivor segments must be read in full, because they may shadow replayed records.
+                // Any of their keys that the checkpoint lacks were removed before the gap. This
+                // applies even to segments created before the gap: a tombstone may have been copied
+                // there while the entry was applied, and a restart may have made the entry pending
+                // again.
                 (Role::Survivors, Some(_)) => record.replay = Replay::Whole,
                 _ => {}
             }
@@ -74,7 +77,7 @@ impl Covered<'_> {
         Covered { segments, keyspaces, removals, before }
     }
 
-    /// The entries of a table that the checkpoint contains, and the displaced ones.
+    /// Returns the regular and the displaced entries of `table` that belong in the checkpoint.
     pub(super) fn entries(
         &self,
         index: &Index,
@@ -94,7 +97,8 @@ impl Covered<'_> {
         found.is_ok_and(|found| location.offset() < self.before[found].1.covered)
     }
 
-    /// The current segments. Those that existed at the beginning are recorded as they were then.
+    /// Returns the checkpoint metadata of all current segments. Segments that existed when the
+    /// checkpoint began are described as of that time.
     pub(super) fn records(&self) -> Vec<SegmentRecord> {
         let old = self.before.iter();
         let mut records: Vec<_> = old

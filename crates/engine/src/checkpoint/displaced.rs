@@ -1,5 +1,6 @@
-//! The displaced entries of a checkpoint. They are stored with the keys that displaced them, so
-//! that a checkpoint reads no record.
+//! Serializes displaced index entries, which are entries that a write replaced without reading
+//! their records. Each is stored with the key that displaced it, so that checkpointing never has to
+//! read a record.
 //!
 //! ```text
 //!  | keyspace u16 | length of the key u32 | entry u64 | key |  … for each, then: | crc u32 |
@@ -10,7 +11,7 @@ use crate::ids::KeyspaceNumber;
 use crate::index::Displaced;
 use crate::record::{u32_at, u64_at};
 
-/// Bytes of an entry before its key.
+/// Length in bytes of the fixed-size fields that precede the key.
 const FIXED_LENGTH: usize = 14;
 
 pub(super) fn encode(out: &mut Vec<u8>, keyspace: KeyspaceNumber, displaced: &Displaced) {
@@ -20,7 +21,8 @@ pub(super) fn encode(out: &mut Vec<u8>, keyspace: KeyspaceNumber, displaced: &Di
     out.extend_from_slice(&displaced.by);
 }
 
-/// The entries of `keyspace` whose records are in `places`. `None` if `bytes` are not valid.
+/// Decodes the displaced entries of `keyspace`, skipping those whose records are outside the
+/// segments in `places`. Returns `None` if `bytes` is malformed.
 pub(super) fn decode(
     mut bytes: &[u8],
     keyspace: KeyspaceNumber,

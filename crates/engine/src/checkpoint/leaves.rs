@@ -1,4 +1,4 @@
-//! The indexes of ordered keyspaces in a checkpoint.
+//! Serializes the B+-tree leaves of ordered keyspaces for a checkpoint.
 //!
 //! ```text
 //!  a block:  length u32 | leaves, together that long | crc u32       the last block is empty
@@ -6,8 +6,9 @@
 //!            separator | prefix | entries, u64 each | heads, three u64 each, if count has bit 7
 //! ```
 //!
-//! Separator and prefix are parts of keys, see [`StoredLeaf`]. So loading reads no record. The
-//! checksum also covers the number of the keyspace and that of the block.
+//! The separator and prefix are key fragments (see [`StoredLeaf`]), which allow the tree to be
+//! loaded without reading any records. The checksum also covers the keyspace number and the block
+//! number.
 
 use std::ops::Range;
 use std::path::Path;
@@ -24,27 +25,27 @@ use crate::reclaim::pin;
 use crate::record::{u32_at, u64_at};
 use crate::throttle::Throttle;
 
-/// Bytes after which a block ends.
+/// Target size of a block of leaves, in bytes.
 const BLOCK: usize = 64 << 10;
-/// Length of a leaf without separator, prefix and entries.
+/// Length in bytes of the fixed-size header of an encoded leaf.
 const LEAF_HEADER: usize = 6;
 
-/// The index of an ordered keyspace at one moment.
+/// A point-in-time snapshot of the index of an ordered keyspace.
 pub struct OrderedCopy<'a> {
     keyspace: KeyspaceNumber,
     snapshot: Snapshot<'a>,
 }
 
 impl OrderedCopy<'_> {
-    /// `None` if the keyspace is hashed.
+    /// Takes a snapshot of the keyspace's index, or returns `None` if the keyspace is hashed.
     pub fn of(keyspace: &KeyspaceState) -> Option<OrderedCopy<'_>> {
         let KeyIndex::Ordered(tree) = &keyspace.index else { return None };
         Some(OrderedCopy { keyspace: keyspace.number, snapshot: tree.snapshot() })
     }
 
-    /// The leaves from `rank` on that make a block. Advances `rank`.
+    /// Encodes one block of leaves starting at `rank`, and advances `rank` past them.
     fn block(&self, rank: &mut u64) -> Vec<u8> {
-        // Pinned for each block, as a checkpoint may take long.
+        // Pin the epoch for one block at a time, because a checkpoint can take a long time.
         let guard = pin();
         let mut block = Vec::new();
         for leaf in self.snapshot.view(&guard).leaves_from(*rank) {
@@ -57,7 +58,7 @@ impl OrderedCopy<'_> {
         block
     }
 
-    /// Number of bytes that [`write`](OrderedCopy::write) writes.
+    /// Returns the number of bytes that [`write`](OrderedCopy::write) will produce.
     pub fn length(&self) -> u64 {
         let mut rank = 0;
         let mut length = 0;
@@ -106,7 +107,8 @@ fn encode(leaf: &StoredLeaf, out: &mut Vec<u8>) {
     words.for_each(|word| out.extend_from_slice(&word.to_le_bytes()));
 }
 
-/// The first leaf of `bytes`, and the rest. `None` if it is not valid.
+/// Decodes the first leaf in `bytes` and returns it with the remaining bytes, or `None` if it is
+/// malformed.
 fn decode(bytes: &[u8]) -> Option<(StoredLeaf, &[u8])> {
     let (header, rest) = bytes.split_at_checked(LEAF_HEADER)?;
     let (separator, rest) = rest.split_at_checked(u32_at(header, 0) as usize)?;
@@ -123,8 +125,8 @@ fn decode(bytes: &[u8]) -> Option<(StoredLeaf, &[u8])> {
 }
 
 impl Reader<'_> {
-    /// Checks all blocks of a keyspace, and moves `at` behind the last one. Returns the positions of
-    /// their leaves.
+    /// Verifies all blocks of a keyspace and advances `at` past the last one. Returns the byte
+    /// range of the leaves in each block.
     pub fn blocks(
         &self,
         all: &[u8],
@@ -149,7 +151,8 @@ impl Reader<'_> {
     }
 }
 
-/// Passes each leaf of a block to `take`, with the entries whose records are in `places`.
+/// Calls `take` for each leaf in a block, after dropping the entries whose records are outside the
+/// segments in `places`.
 fn each_leaf(
     file: &[u8],
     block: &Range<u64>,
@@ -176,7 +179,7 @@ fn each_leaf(
     Ok(())
 }
 
-/// Fills an empty index.
+/// Populates an empty tree from the leaf blocks of a checkpoint.
 pub fn restore(
     tree: &Tree,
     file: &[u8],
@@ -203,7 +206,8 @@ pub fn restore(
     Ok(())
 }
 
-/// Adds the locations of all records in `places` to `found`.
+/// Appends the record locations in a block to `found`, skipping those outside the segments in
+/// `places`.
 pub fn add_locations(
     file: &[u8],
     block: &Range<u64>,

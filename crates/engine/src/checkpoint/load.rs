@@ -21,18 +21,18 @@ use crate::record::{u32_at, u64_at};
 pub(super) struct StoredIndex {
     pub(super) keyspace: KeyspaceNumber,
     pub(super) kind: KeyspaceKind,
-    /// Records up to this sequence were removed before the index was copied.
+    /// The sequence number up to which the keyspace had been cleared when its index was copied.
     pub(super) removed: Sequence,
-    /// The positions of the entries of each table, or of blocks of leaves.
+    /// The byte range in the file of each hash table's entries, or of each block of leaves.
     pub(super) parts: Vec<std::ops::Range<u64>>,
 }
 
-/// The part of a checkpoint between its header and its segments.
+/// The index section of a checkpoint, which is stored between the header and the segment list.
 pub(super) struct StoredIndexes {
     pub(super) indexes: Vec<StoredIndex>,
-    /// The position of the displaced entries.
+    /// The byte range of the displaced entries in the file.
     pub(super) displaced: std::ops::Range<u64>,
-    /// How many ranges of keys were removed before.
+    /// Number of key ranges that had been removed when the checkpoint began.
     pub(super) removals: u64,
 }
 
@@ -42,19 +42,19 @@ pub struct Checkpoint {
     file: Arc<dyn DiskFile>,
     indexes: Vec<StoredIndex>,
     displaced: std::ops::Range<u64>,
-    /// How many ranges of keys were removed before.
+    /// Number of key ranges that had been removed when the checkpoint began.
     pub removals: u64,
     pub segments: Vec<SegmentRecord>,
-    /// At most the sequence of the next write.
+    /// A lower bound on the sequence number of the next write.
     pub next_sequence: Sequence,
 }
 
 impl Checkpoint {
-    /// Reads and checks the checkpoint. `None` if there is no such file.
+    /// Reads and validates the checkpoint. Returns `None` if the file does not exist.
     ///
     /// # Errors
-    /// [`Error::Corrupt`], [`Error::NewerFormat`], [`Error::Io`]. The store can always be opened
-    /// without the checkpoint.
+    /// Returns [`Error::Corrupt`], [`Error::NewerFormat`] or [`Error::Io`] if the checkpoint is
+    /// unusable. The store can always be opened without it.
     pub fn load(disk: &dyn Disk, names: &Names, store: u64) -> Result<Option<Checkpoint>> {
         let path = names.checkpoint();
         let file = match disk.open(&path, Access::ReadOnly) {
@@ -83,13 +83,16 @@ impl Checkpoint {
         Ok(Some(Checkpoint { file, indexes, displaced, removals, segments, next_sequence }))
     }
 
-    /// Fills the empty indexes of the keyspaces. `places` returns the current slot and the end of a
-    /// segment. Entries in removed segments are skipped, as their records were replaced or copied.
+    /// Populates the empty keyspace indexes from the checkpoint. `places` maps a segment ID to its
+    /// current slot and end offset. Entries that point into removed segments are skipped, because
+    /// their records have been superseded or copied.
     ///
-    /// Returns the covered records of keyspaces that were cleared or dropped since the checkpoint.
+    /// Returns the locations of covered records whose keyspace has been cleared or dropped since
+    /// the checkpoint.
     ///
     /// # Errors
-    /// [`Error::Io`] if the file can no longer be read. The indexes are then incomplete.
+    /// Returns [`Error::Io`] if the file can no longer be read, which leaves the indexes
+    /// incomplete.
     pub fn restore(
         &self,
         (keyspaces, seed): (&Keyspaces, HashSeed),
@@ -160,7 +163,8 @@ impl Checkpoint {
     }
 }
 
-/// Adds a displaced entry to an index. `None` if it does not fit its key, or is there already.
+/// Adds a displaced entry to an index. Returns `None` if its tag does not match the displacing key,
+/// or if it is already present.
 fn displace(
     (keyspaces, seed): (&Keyspaces, HashSeed),
     index: &Index,
@@ -173,11 +177,12 @@ fn displace(
     is_valid.then(|| index.writer().displace(hash, by, entry.location(), &keyspaces.backlog.bytes))
 }
 
-/// By the slot of a segment in the checkpoint: its current slot, and the end of the records to use.
+/// Maps a segment's slot in the checkpoint to its current slot and the end offset of its usable
+/// records.
 pub(super) type Places = Vec<Option<(SegmentSlot, u64)>>;
 
-/// The entry with these bits, with its current location. `None` if the entry is not valid,
-/// `Some(None)` if its record is not in `places`.
+/// Decodes an index entry and translates its location to the segment's current slot. Returns `None`
+/// if the entry is invalid, and `Some(None)` if its record is outside the segments in `places`.
 pub(super) fn located(bits: u64, places: &Places) -> Option<Option<Entry>> {
     let entry = Entry::from_bits(bits)?;
     let location = entry.location();
@@ -189,7 +194,8 @@ pub(super) fn located(bits: u64, places: &Places) -> Option<Option<Entry>> {
     }
 }
 
-/// Replaces `entries` by those of a table that refer to records in `places`.
+/// Decodes one table into `entries`, replacing the previous contents and skipping records outside
+/// the segments in `places`.
 fn read_entries(
     file: &[u8],
     range: &std::ops::Range<u64>,

@@ -1,4 +1,4 @@
-//! Reads the parts of a checkpoint, and checks them.
+//! Reads and validates the sections of a checkpoint file.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -69,9 +69,9 @@ impl Reader<'_> {
         Ok((start, block.chunks_exact(SEGMENT_LENGTH).map(segment).collect()))
     }
 
-    /// Checks all tables. Returns the positions of their entries.
+    /// Verifies the checksums of all stored indexes, and returns the byte ranges of their entries.
     pub(super) fn indexes(&self, end: u64) -> Result<StoredIndexes> {
-        // Reads all tables at once, because each read may be a system call.
+        // Fetch all tables with a single read, because each read may be a system call.
         let all = self.bytes(0, end as usize)?;
         let mut at = HEADER_LENGTH as u64;
         let default = KeyspaceNumber::DEFAULT;
@@ -124,7 +124,7 @@ impl Reader<'_> {
         Ok(StoredIndexes { indexes, displaced, removals })
     }
 
-    /// Checks the tables of one keyspace, and moves `at` to their end.
+    /// Verifies the tables of one keyspace, and advances `at` past them.
     pub(super) fn tables(
         &self,
         all: &[u8],

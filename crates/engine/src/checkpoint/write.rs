@@ -1,4 +1,5 @@
-//! Writes a checkpoint, step by step.
+//! Takes a checkpoint: copies the indexes to a temporary file, syncs the log, and renames the file
+//! into place.
 
 use std::sync::atomic::Ordering;
 
@@ -14,32 +15,38 @@ use crate::keyspaces::key_index::KeyIndex;
 use crate::names::{CHECKPOINT_MAGIC, CHECKPOINT_VERSION, temporary};
 use crate::throttle::Throttle;
 
-/// A background checkpoint writes at most this fraction of the compaction budget per second.
+/// The write rate of a background checkpoint is limited to the compaction budget divided by this
+/// value.
 const SHARE_OF_BUDGET: u64 = 4;
 
 impl Checkpointer {
-    /// Writes a new checkpoint.
+    /// Writes a new checkpoint at full speed.
     ///
     /// # Errors
-    /// [`Error::Io`], [`Error::DiskFull`]. The old checkpoint then remains valid.
+    /// Returns [`Error::Io`] or [`Error::DiskFull`] if the file cannot be written. The previous
+    /// checkpoint remains valid.
     pub fn write(&self) -> Result<()> {
         let mut survivors = self.maintenance.lock();
         self.write_throttled(&mut survivors, self.throttle(u64::MAX))
     }
 
-    /// As [`write`](Checkpointer::write), but throttled, so that commits do not wait for the disk.
+    /// Writes a checkpoint like [`write`](Checkpointer::write), but throttled so that commits do
+    /// not have to wait for the disk.
     pub fn write_slowly(&self) -> Result<()> {
         self.write_during_maintenance(&mut self.maintenance.lock())
     }
 
-    /// As [`write_slowly`](Checkpointer::write_slowly), for a caller that holds the maintenance
-    /// lock. All records that it copied must be applied.
+    /// Writes a checkpoint like [`write_slowly`](Checkpointer::write_slowly), for a caller that
+    /// already holds the maintenance lock. All records that the caller has copied must have been
+    /// applied to the index.
     pub fn write_during_maintenance(&self, survivors: &mut Survivors) -> Result<()> {
         let budget = self.options.compaction_budget / SHARE_OF_BUDGET;
         self.write_throttled(survivors, self.throttle(budget.max(1)).yielding(1.0))
     }
 
-    /// As [`write_during_maintenance`](Checkpointer::write_during_maintenance), at the caller's pace.
+    /// Writes a checkpoint like
+    /// [`write_during_maintenance`](Checkpointer::write_during_maintenance), at the rate that
+    /// `throttle` allows.
     pub fn write_throttled(&self, survivors: &mut Survivors, throttle: Throttle<'_>) -> Result<()> {
         self.contents.segments.fence.check()?;
         let appended = self.log_end.written();
@@ -47,13 +54,14 @@ impl Checkpointer {
         let next = match &outcome {
             Ok(()) => appended,
             Err(_) => {
-                // Other writes may need the space more.
+                // Remove the partial file, because other writes may need the disk space.
                 let _ = self
                     .contents
                     .segments
                     .disk
                     .remove(&temporary(&self.contents.segments.names.checkpoint()));
-                // Retried only after three quarters of the interval were written again.
+                // Delay the retry until the log has grown by another quarter of the checkpoint
+                // interval.
                 appended.saturating_sub(self.options.checkpoint_interval / 4 * 3)
             }
         };
@@ -66,7 +74,8 @@ impl Checkpointer {
         let segments = &*self.contents.segments;
         let mut covered = Covered::now(self);
         while self.maintenance.abandoned.exist() {
-            // Otherwise the stale bytes of these records would be forgotten at the next opening.
+            // Count abandoned records as stale first. Otherwise, their bytes would be unaccounted
+            // for after a restart.
             self.maintenance.abandoned.count();
             covered = Covered::now(self);
         }
@@ -127,7 +136,8 @@ impl Checkpointer {
         out.put_segments(&header, &records)?;
         let length = out.finish()?;
         if segments.clock.is_ahead_of_record() {
-            // The checkpoint omits expired keys. After a crash these must still count as expired.
+            // The checkpoint omits expired keys, so persist the clock to ensure that they still
+            // count as expired after a crash.
             segments.save_manifest()?;
         }
         disk.rename(&path, &names.checkpoint()).map_err(|e| Error::io("rename", &path, e))?;

@@ -12,10 +12,10 @@ use crate::error::{Error, Result};
 use crate::ids::KeyspaceNumber;
 use crate::index::{Entry, TableNumber};
 
-/// Bytes written at once.
+/// Number of bytes to buffer before writing to the file.
 const CHUNK: usize = 1 << 20;
 
-/// Writes a file sequentially.
+/// A buffered, sequential writer for a checkpoint file.
 pub(super) struct Writer {
     file: Arc<dyn DiskFile>,
     path: std::path::PathBuf,

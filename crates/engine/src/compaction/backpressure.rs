@@ -1,4 +1,4 @@
-//! Backpressure: slows writers that outrun compaction, so that the log stays bounded.
+//! Throttles writers that outrun compaction, so that the size of the log stays bounded.
 //!
 //! ```text
 //!  garbage   0 ──────── trigger ──────── 8/9 of the limit ──────── limit ────────▶
@@ -6,9 +6,12 @@
 //!                       begins           pauses                    3/4 of what it frees
 //! ```
 //!
-//! By default the limit is 40 % of the log, and at least four and a half segments. Only garbage that
-//! compaction may free now counts. Writers wait for [credit](crate::log::credit), not for a level of
-//! garbage. So after a mass delete they continue at the speed of compaction.
+//! By default, garbage is limited to 40 % of the log or four and a half segments, whichever is
+//! larger. Only garbage that compaction is currently allowed to reclaim counts toward the limit.
+//!
+//! Above the limit, writers wait for [credit](crate::log::credit), which compaction grants as it
+//! works, rather than for the garbage to drop below a threshold. After a mass deletion, for
+//! example, writes therefore continue at the speed of compaction instead of stalling.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,18 +23,19 @@ use crate::log::credit::{MAX_WAIT, Pressure};
 use crate::log::reserve::Claim;
 use crate::options::Maintenance;
 
-/// The part of the freed bytes that writers may append. The rest lets compaction catch up.
+/// Fraction of the reclaimed bytes that is granted to writers as credit. The remainder lets
+/// compaction catch up.
 const CREDITED: f64 = 0.75;
-/// The garbage is measured each time the log has grown by this part of a segment.
+/// Garbage is measured whenever the log has grown by the segment size divided by this value.
 const PART_OF_SEGMENT: u64 = 16;
 /// How often a waiting writer checks its credit.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 
-/// In bytes.
+/// The amount of garbage in the log and its limit, in bytes.
 pub(super) struct Garbage {
-    /// What compaction may free now.
+    /// Bytes that compaction is currently allowed to reclaim.
     freeable: u64,
-    /// Records that have copies, but do not count as stale yet.
+    /// Bytes of records that have been copied elsewhere but are not yet counted as stale.
     originals: u64,
     limit: u64,
 }
@@ -53,7 +57,7 @@ impl Garbage {
                 freeable += garbage;
             }
         }
-        // The log may be a quarter longer than it is at the trigger.
+        // Allow the log to grow 25 % beyond the size at which compaction is triggered.
         let longest = needed * 125 / (100 - u64::from(options.compaction_trigger));
         let limit = (longest - needed).max(options.segment_size * BUSY_SEGMENTS / 8 * 9);
         Garbage { freeable, originals, limit }
@@ -74,7 +78,7 @@ impl Garbage {
     }
 }
 
-/// The credit for each byte that a rewrite of `victim` reads or writes.
+/// Returns the write credit earned for each byte that a rewrite of `victim` reads or writes.
 pub(super) fn credit_rate(survey: &Survey, victim: &Segment) -> f64 {
     let garbage = survey.garbage(victim);
     let length = victim.records_length();
@@ -82,7 +86,8 @@ pub(super) fn credit_rate(survey: &Survey, victim: &Segment) -> f64 {
 }
 
 impl Compactor {
-    /// Measures the garbage. Without background threads, no writer is ever slowed.
+    /// Measures the garbage and updates the backpressure level. Writers are never throttled in a
+    /// store without background threads.
     pub fn update_pressure(&self) {
         if self.options.maintenance != Maintenance::Background {
             return;
@@ -103,7 +108,8 @@ impl Compactor {
         }
     }
 
-    /// Blocks a writer without credit, unless it only removes. It must not hold the appender.
+    /// Blocks a writer while write credit is exhausted, unless it only removes keys. The caller
+    /// must not hold the appender lock.
     #[inline]
     pub fn await_credit(&self, claim: impl FnOnce() -> Claim) {
         if self.segments.credit.is_exhausted() && claim() == Claim::Growth {
@@ -114,7 +120,8 @@ impl Compactor {
     #[cold]
     fn sleep_without_credit(&self) {
         for _ in 0..MAX_WAIT.as_millis() / RETRY_DELAY.as_millis() {
-            // A progress callback of compaction would wait for itself.
+            // Do not block a write made from a compaction progress callback, because it would be
+            // waiting for its own thread.
             if !self.segments.credit.is_exhausted() || self.maintenance.check_may_lock().is_err() {
                 return;
             }

@@ -11,18 +11,19 @@ use crate::log::{Segment, Segments};
 use crate::manifest::Role;
 use crate::options::Options;
 
-/// Percentage of stale data that an idle store keeps.
+/// Percentage of stale data that an idle store tolerates before it compacts.
 pub(super) const IDLE_TRIGGER: u64 = 8;
 /// Percentage of tombstones in the log at which old segments are rewritten to get rid of them.
 const TOMBSTONE_TRIGGER: u64 = 10;
-/// The same as a fraction of the log (one in this many), for a full compaction.
+/// A full compaction rewrites old segments if tombstones exceed the log size divided by this value.
 const FULL_TOMBSTONES: u64 = 4;
-/// More small segments than this are merged. A segment is small if it has less than a quarter of
-/// its size.
+/// Small segments are merged once there are more than this many. A segment is small if it is less
+/// than a quarter of the usual size.
 const SMALL_SEGMENTS: usize = 8;
 
-/// Segments' worth of stale data that a busy store keeps, even if its log is small. The longer a
-/// segment waits, the fewer live records must be copied. An idle store removes this data.
+/// Amount of stale data, in segments, that a busy store tolerates even if its log is small. Waiting
+/// pays off because fewer live records remain to be copied. The space is reclaimed once the store
+/// is idle.
 pub(super) const BUSY_SEGMENTS: u64 = 4;
 
 pub(super) struct Victim {
@@ -30,20 +31,22 @@ pub(super) struct Victim {
     pub output: Output,
 }
 
-/// Where the copied records may go.
+/// Restricts which output segment may receive the records copied from a victim.
 pub(super) enum Output {
     Any,
-    /// Only to a newer segment. The victim is rewritten so that tombstones in other segments can be
-    /// dropped.
+    /// The output must be a new segment, because the purpose of the rewrite is to let tombstones in
+    /// other segments be dropped.
     Younger,
-    /// Only to a segment with a dictionary, preferably this one.
+    /// The output must have a compression dictionary, preferably the given one.
     Compressed(Arc<Dictionary>),
 }
 
-/// All segments, and how much a rewrite of each would free.
+/// A snapshot of the segment list, used to estimate how much space rewriting each segment would
+/// reclaim.
 pub(super) struct Survey {
     pub all: Vec<Arc<Segment>>,
-    /// The two lowest values of `born`, to find the lowest of all other segments.
+    /// The two lowest `born` sequence numbers, which suffice to find the minimum with any one
+    /// segment excluded.
     births: [Sequence; 2],
     /// Segments that must not be rewritten now.
     excluded: Vec<SegmentId>,
@@ -68,26 +71,27 @@ impl Survey {
         Survey { excluded: excluded.to_vec(), ..self }
     }
 
-    /// Tombstones below this sequence hide nothing in any segment.
+    /// Returns the lowest `born` sequence number of all segments. Tombstones below it no longer
+    /// shadow any record.
     pub fn oldest_birth(&self) -> Sequence {
         self.births[0]
     }
 
-    /// Tombstones in `victim` below this sequence hide nothing, because all other segments were
-    /// born at it or later.
+    /// Returns the sequence number below which tombstones in `victim` can be dropped, because all
+    /// other segments were created after them.
     pub fn tombstone_floor(&self, victim: &Segment) -> Sequence {
         let twins = || self.all.iter().any(|s| s.id != victim.id && s.born == self.births[0]);
         if victim.born == self.births[0] && !twins() { self.births[1] } else { self.births[0] }
     }
 
-    /// Bytes that a rewrite of `segment` would free.
+    /// Returns the number of bytes that rewriting `segment` would reclaim.
     pub fn garbage(&self, segment: &Segment) -> u64 {
         let usage = segment.usage();
         let droppable =
             usage.tombstones > 0 && usage.newest_tombstone < self.tombstone_floor(segment);
         let tombstones = if droppable { usage.tombstones } else { 0 };
         let garbage = usage.stale + tombstones;
-        // The dictionary is needed as long as another record is.
+        // The segment's dictionary becomes garbage only once all of its other records are garbage.
         if garbage >= segment.end().saturating_sub(segment.data_start()) {
             segment.records_length()
         } else {
@@ -95,7 +99,7 @@ impl Survey {
         }
     }
 
-    /// The same in thousandths of its records.
+    /// Returns the reclaimable fraction of `segment`, in thousandths.
     pub fn garbage_share(&self, segment: &Segment) -> u64 {
         self.garbage(segment) * 1000 / segment.records_length().max(1)
     }
@@ -104,13 +108,15 @@ impl Survey {
         self.all.iter().map(|segment| segment.records_length()).sum()
     }
 
-    /// The next segment to rewrite, if it is worth it:
-    /// 1. If enough of the whole log is stale: the segment with the largest stale share.
-    /// 2. Otherwise, if there are too many tombstones: the oldest segment, because of which they
-    ///    are kept.
-    /// 3. Otherwise, the first of many small segments.
+    /// Chooses the next segment to rewrite, or returns `None` if no rewrite is worthwhile. The
+    /// rules are tried in order:
     ///
-    /// For a full compaction, or if space is short, only the first two apply, with lower
+    /// 1. If enough of the log is stale, choose the segment with the highest fraction of garbage.
+    /// 2. If there are too many tombstones, choose the oldest segment, which prevents them from
+    ///    being dropped.
+    /// 3. If there are many small segments, choose the first of them.
+    ///
+    /// For a full compaction, or when disk space is low, only the first two rules apply, with lower
     /// thresholds.
     pub fn choose(
         &self,
@@ -127,7 +133,8 @@ impl Survey {
                 && may_rewrite(compactor, segment, effort, now)
                 && up_to.is_none_or(|id| segment.id <= id)
         };
-        // Stale records among kept entries are no reason to rewrite other segments again and again.
+        // Ignore segments that a replicated log still needs. Their garbage cannot be reclaimed, and
+        // would trigger endless rewrites of other segments.
         let released = || self.all.iter().filter(|segment| !segment.holds_entries());
         let stale: u64 = released().map(|segment| self.garbage(segment)).sum();
         let released: u64 = released().map(|segment| segment.records_length()).sum();
@@ -173,9 +180,9 @@ impl Survey {
         })
     }
 
-    /// The oldest segment, if there are too many tombstones that are kept because of it. After a
-    /// rewrite it is young. `None` if it cannot be rewritten now. Rewriting others would free
-    /// nothing.
+    /// Returns the oldest segment if it prevents too many tombstones from being dropped. Returns
+    /// `None` if that segment cannot be rewritten now, because rewriting any other would free no
+    /// tombstones.
     fn oldest_for_tombstones(
         &self,
         output: Option<SegmentId>,
@@ -186,7 +193,8 @@ impl Survey {
         if tombstones <= allowed {
             return None;
         }
-        // The output is sealed once enough was rewritten.
+        // Skip the current output segment, which will be sealed once it has received enough
+        // records.
         let others = self.all.iter().filter(|segment| Some(segment.id) != output);
         let oldest = others.min_by_key(|segment| segment.born).filter(eligible)?;
         let hides = |s: &&Arc<Segment>| s.id != oldest.id && s.usage().tombstones > 0;
@@ -194,12 +202,13 @@ impl Survey {
     }
 }
 
-/// A segment with fewer bytes of records is small.
+/// Returns the size in bytes below which a segment is considered small.
 pub(super) fn small(segments: &Segments) -> u64 {
     segments.usual_size() / 4
 }
 
-/// Whether nothing needs the segment to stay as it is. `now` is the time of the monotonic clock.
+/// Returns whether compaction is currently allowed to rewrite `segment`. `now` is a reading of the
+/// monotonic clock.
 pub(super) fn may_rewrite(
     compactor: &Compactor,
     segment: &Segment,
@@ -212,7 +221,8 @@ pub(super) fn may_rewrite(
         && compactor.replicas.may_lose_states_of(segment)
 }
 
-/// Whether a sealed segment may have records that are younger than [`Options::keep_changes`].
+/// Returns whether a sealed segment may contain records that are still within the
+/// [`Options::keep_changes`] retention period.
 fn has_kept_changes(segment: &Segment, Options { keep_changes, disk, .. }: &Options) -> bool {
     if keep_changes.is_zero() || segment.role != Role::Log {
         return false;

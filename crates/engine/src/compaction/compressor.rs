@@ -1,13 +1,14 @@
-//! Chooses the dictionary for the output of compaction, and compresses values with it.
+//! Chooses the compression dictionary for compaction output, and compresses values with it.
 //!
-//! The output alone decides whether a value is compressed: it is if that segment has a dictionary.
-//! Before each rewrite, a sample of the victim decides which dictionary the next output gets.
+//! Values are compressed only when they are copied into a segment that has a dictionary. Before
+//! each rewrite, a sample of the victim determines which dictionary the next output segment gets. A
+//! segment has only one dictionary, so switching requires a new output segment.
 //!
 //! # Invariants
-//! - When disk space is short, the copies get the dictionary of their victim. So they take no more
-//!   space than their originals.
-//! - A small victim never ends an output that has a dictionary for another dictionary. Otherwise
-//!   merging small segments would create as many as it removes.
+//! - When disk space is low, copies use their victim's dictionary, so that they take no more space
+//!   than the originals.
+//! - A small victim never causes an output that has a dictionary to be sealed in favor of another
+//!   dictionary. Otherwise, merging small segments would create as many as it removes.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,16 +21,16 @@ use crate::log::Segment;
 use crate::record::Record;
 use crate::store::contents::Contents;
 
-/// The part of the live bytes of a segment that compression must save.
+/// Minimum fraction of a segment's live bytes that compression must save to be used.
 const LEAST_SAVING: f64 = 0.2;
-/// A change of the ratio by this part means that the data has changed.
+/// A relative change in compression ratio of more than this indicates that the data has changed.
 const CHANGE: f64 = 0.1;
-/// Number of samples after which training is tried even if the data seems the same.
+/// Number of samples after which a new dictionary is trained even if the data appears unchanged.
 const TRAINED_EACH: u32 = 16;
 
 #[derive(Default)]
 pub(super) struct Compressor {
-    /// The dictionary for the next output.
+    /// The dictionary to use for the next output segment.
     pub next: Option<Arc<Dictionary>>,
     best: Option<Best>,
     encoder: Option<(Arc<Dictionary>, Encoder)>,
@@ -38,22 +39,23 @@ pub(super) struct Compressor {
 /// The best dictionary for recent data.
 struct Best {
     dictionary: Arc<Dictionary>,
-    /// Its ratio when training was last tried.
+    /// The dictionary's compression ratio at the last training attempt.
     ratio: f64,
-    /// Number of samples since then.
+    /// Number of samples taken since the last training attempt.
     samples: u32,
 }
 
-/// How long it holds that a segment would not shrink.
+/// How long a decision not to compress a segment remains in effect.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// For one rewrite. Its output is judged again.
+    /// The decision applies to one rewrite, whose output is evaluated again later.
     ForNow,
-    /// Until the store is closed. So training is tried first.
+    /// The decision applies until the store is closed, so a new dictionary is trained before giving
+    /// up.
     Final,
 }
 
-/// What to do with the open output before a rewrite.
+/// Whether to keep appending to the open output segment or to close it before a rewrite.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OpenOutput {
     Continue,
@@ -67,11 +69,11 @@ impl fmt::Debug for Compressor {
 }
 
 impl Compressor {
-    /// Chooses the dictionary for the copies of `victim`. `suited` is the result of
-    /// [`suited_for`](Compressor::suited_for), if that is known.
+    /// Chooses the dictionary for the records copied from `victim`. `suited` is the result of
+    /// [`suited_for`](Compressor::suited_for), if the caller already has it.
     ///
     /// # Errors
-    /// [`Error::Io`](crate::Error::Io).
+    /// Returns [`Error::Io`](crate::Error::Io) if the victim cannot be read.
     pub fn prepare(
         &mut self,
         compactor: &Compactor,
@@ -88,7 +90,8 @@ impl Compressor {
             self.next = None;
             return Ok(if open.is_some() { OpenOutput::End } else { OpenOutput::Continue });
         }
-        // Compressed values stay so if the log fits into memory, as it may fit only because of that.
+        // Keep compressed values compressed even if the log fits in memory, because compression may
+        // be the only reason that it fits.
         self.next = match suited {
             None if is_wanted => {
                 self.suited_for(compactor, victim, Verdict::ForNow)?.or_else(|| own.cloned())
@@ -99,14 +102,15 @@ impl Compressor {
         Ok(if is_small && open.is_some() { OpenOutput::Continue } else { self.switch(output) })
     }
 
-    /// As [`prepare`](Compressor::prepare), for a disk that is nearly full.
+    /// Variant of [`prepare`](Compressor::prepare) for a nearly full disk. It reuses the victim's
+    /// dictionary so that the copies do not grow.
     pub fn prepare_without_growth(
         &mut self,
         victim: &Segment,
         output: Option<&Segment>,
     ) -> OpenOutput {
         self.next = victim.dictionary.get().cloned();
-        // An empty output may have a dictionary that it has yet to write.
+        // An empty output segment may have been assigned a dictionary that it has not written yet.
         let is_due = |it: &Segment| it.records_length() == 0 && it.dictionary.get().is_some();
         if self.next.is_none() && output.is_some_and(is_due) {
             return OpenOutput::End;
@@ -122,10 +126,11 @@ impl Compressor {
         }
     }
 
-    /// A dictionary that would shrink `segment` enough, judged by a sample.
+    /// Samples `segment`, and returns a dictionary if there is one that would compress it well
+    /// enough.
     ///
     /// # Errors
-    /// [`Error::Io`](crate::Error::Io).
+    /// Returns [`Error::Io`](crate::Error::Io) if the segment cannot be read.
     pub fn suited_for(
         &mut self,
         compactor: &Compactor,
@@ -147,8 +152,8 @@ impl Compressor {
         Ok((saving >= LEAST_SAVING && pays).then_some(dictionary))
     }
 
-    /// The best dictionary for a sample, and its ratio. Trains one if the data has changed, or if
-    /// the known one has a ratio above `enough`.
+    /// Returns the best dictionary for a sample, with its compression ratio. Trains a new one if
+    /// the data has changed, or if the current dictionary's ratio is above `enough`.
     fn best_for(
         &mut self,
         sample: &Sample,
@@ -166,7 +171,8 @@ impl Compressor {
             }
         }
         let trained = sample.train(segment_size).map(|it| (sample.ratio(&it), Arc::new(it)));
-        // Each dictionary takes memory, and ends an output early.
+        // Require a clear improvement, because each new dictionary uses memory and seals an output
+        // segment early.
         let limit = known.as_ref().map_or(f64::MAX, |(_, ratio)| ratio * (1.0 - CHANGE));
         let better = trained.filter(|(ratio, _)| *ratio < limit).map(|(ratio, it)| (it, ratio));
         let (dictionary, ratio) = better.or(known)?;
@@ -174,8 +180,8 @@ impl Compressor {
         Some((dictionary, ratio))
     }
 
-    /// The compressed value of a record, for a segment with this dictionary. `None` if it is stored
-    /// plain.
+    /// Compresses the value of a record with `dictionary`. Returns `None` if the value should be
+    /// stored uncompressed.
     pub fn compress(
         &mut self,
         contents: &Contents,

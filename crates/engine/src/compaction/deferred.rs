@@ -1,17 +1,18 @@
-//! The live records of ordered keyspaces, which a rewrite copies last and in the order of their keys.
-//! In a store with sections, those of all keyspaces are sorted by their section first.
+//! A sort buffer for the live records of ordered keyspaces, which a rewrite copies last and in key
+//! order. In a store with sections, the records of all keyspaces are sorted by section first.
 //!
 //! ```text
 //!  victim      [ m x c H x t a ]     x: stale; H: of a hashed keyspace
 //!  survivors   [ … H a c m t ]
 //! ```
 //!
-//! Only keys and offsets are kept, in a limited amount of memory. If it is full, these records are
-//! copied, and the next ones form another sorted run.
+//! The buffer has a fixed size and normally holds only keys and offsets. When it fills up, its
+//! records are read again and copied, and the following records form another sorted run.
 //!
-//! If the log exceeds the memory budget, a second read might wait for the disk. Then an item of an
-//! ordered keyspace also has the whole record. It has no section, as `gather` merges runs by key.
-//! A run with other items ends with each stretch of the rewrite, which the page cache still has.
+//! If the log exceeds the memory budget, that second read might have to wait for the disk, so an
+//! item of an ordered keyspace then includes the whole record. Such items have no section, because
+//! defragmentation merges runs by key. A run that contains other items is flushed after each chunk
+//! of the victim, while that chunk is still in the page cache.
 //!
 //! ```text
 //!  memory   │ item │ item │ … ─▶      ◀─ … │ start │ start │     only the starts are sorted
@@ -28,39 +29,40 @@ use crate::reclaim::pin;
 use crate::record::{Header, Kind, Record, Salt, encode, u32_at};
 use crate::store::contents::Contents;
 
-/// A record with more bytes of key and value shares few pages with its neighbours, so it is copied
-/// at once.
+/// Maximum combined key and value size, in bytes, of a record that is sorted. Larger records share
+/// few pages with their neighbors, so they are copied immediately.
 const LONGEST: usize = 4 << 10;
-/// The memory is limited to a quarter of a segment.
+/// Limits the sort buffer to a quarter of the segment size.
 const PART_OF_SEGMENT: u64 = 4;
 
-/// Positions of the fields of an item.
+/// Byte offsets of the fields within an item of the sort buffer.
 const ORIGIN: usize = 4;
 const KEY_LENGTH: usize = 5;
 const SECTION: usize = 7;
 const KEYSPACE: usize = 9;
 const KEY: usize = 11;
-/// Bytes of the start of an item.
+/// Size in bytes of an item's start offset.
 const START: usize = 4;
-/// An upper limit of the bytes of an item and its start.
+/// Upper bound on the size in bytes of an item plus its start offset.
 const LONGEST_ITEM: usize = 3 * LONGEST;
-/// Stands for the section in items that have the whole record.
+/// Placeholder section number for items that include the whole record.
 const WITH_RECORD: u16 = u16::MAX;
-/// Bits of the origin field.
+/// Flag bits stored in an item's origin field.
 const IS_OF_ENTRY: u8 = 1;
 const HAS_RECORD: u8 = 2;
 
-/// Records of one segment that are not copied yet.
+/// A buffer of records from one segment that are waiting to be sorted and copied.
 pub(super) struct Deferred {
-    /// Mapped for the first record. The allocator would keep a block of this size after the rewrite.
+    /// An anonymous mapping, created when the first record is added. The heap is avoided because
+    /// the allocator would retain a block of this size after the rewrite.
     memory: Option<MmapMut>,
-    /// Bytes of items and starts at which the memory is full.
+    /// Combined size in bytes of the items and their start offsets at which the buffer is full.
     limit: usize,
     items_end: usize,
     count: usize,
     keeps_records: bool,
     needs_second_read: bool,
-    /// The record that is being added, if it is kept.
+    /// Scratch space for encoding the record being added, if whole records are buffered.
     encoded: Vec<u8>,
 }
 
@@ -80,8 +82,8 @@ impl Deferred {
         }
     }
 
-    /// Adds a live record, while the memory is not full. Returns `false` if the record gains nothing
-    /// from neighbours, or if the operating system provides no memory.
+    /// Adds a live record to the buffer, which must not be full. Returns `false` if the record
+    /// would not benefit from sorting, or if the buffer cannot be allocated.
     pub(super) fn add(
         &mut self,
         contents: &Contents,
@@ -126,7 +128,7 @@ impl Deferred {
         true
     }
 
-    /// Whether an item lacks its record.
+    /// Returns whether any buffered item requires its record to be read from the segment again.
     pub(super) fn needs_second_read(&self) -> bool {
         self.needs_second_read
     }
@@ -135,8 +137,8 @@ impl Deferred {
         self.items_end + self.count * START >= self.limit
     }
 
-    /// Removes all records. Returns their offsets, their origins, and the records that were kept,
-    /// ordered by section, keyspace and key.
+    /// Drains the buffer in order of section, keyspace and key. Yields each record's offset and
+    /// origin, and the record itself if it was buffered whole.
     pub(super) fn take_sorted(
         &mut self,
     ) -> impl Iterator<Item = (u64, Origin, Option<Record<'_>>)> {

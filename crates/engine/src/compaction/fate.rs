@@ -18,60 +18,63 @@ use crate::store::contents::Contents;
 use crate::store::deadline::NewerDeadline;
 use crate::store::meter::Reporter;
 
-/// What to do with a record of the segment.
+/// What compaction does with a record of the segment being rewritten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// Copy it.
+    /// Copy the record unchanged.
     Keep,
-    /// Copy it with a newer deadline. The copy replaces the record that has this deadline.
+    /// Copy the record with a newer deadline. The copy replaces the `Deadline` record that set it.
     KeepUntil(NewerDeadline),
-    /// Replace it by a tombstone.
+    /// Replace the record with a tombstone.
     KeepAsTombstone,
     Drop,
 }
 
-/// What a record belongs to.
+/// The kind of batch in which a record was written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// An entry of a replicated log.
+    /// The record is part of an entry in a replicated log.
     Entry,
-    /// A batch that took effect when it was written, such as part of a snapshot.
+    /// The record is part of a batch that took effect as soon as it was written, such as a piece of
+    /// a snapshot.
     #[default]
     Write,
 }
 
-/// Determines the origin of records that are read in order, from the first record of each batch.
+/// Tracks the origin of sequentially read records, based on the first record of each batch.
 #[derive(Debug, Default)]
 pub(super) struct Origins {
     current: Origin,
 }
 
 impl Origins {
-    /// The origin of the next record.
+    /// Advances to `record` and returns its origin.
     pub(super) fn next(&mut self, record: &Record<'_>) -> Origin {
         let origin = if record.kind == Kind::Entry { Origin::Entry } else { self.current };
         self.current = if record.batch == Batch::Ends { Origin::Write } else { origin };
         origin
     }
 
-    /// Call this after skipped data, which may include the first record of a batch. The rest is
-    /// treated as part of an entry: its tombstones must not be kept if the entry was truncated.
-    /// Other tombstones in such a segment hide nothing (see [`can_discard`]).
+    /// Records that corrupt data was skipped, which may have included the first record of a batch.
+    /// The rest of the batch is treated as part of a replicated log entry, because its tombstones
+    /// must not be kept if that entry was truncated. Any other tombstones in such a segment shadow
+    /// nothing (see [`can_discard`]).
     pub(super) fn skip_corruption(&mut self) {
         self.current = Origin::Entry;
     }
 }
 
-/// Whether a corrupt part of a segment can be discarded without losing data, whatever it contained.
+/// Returns whether a corrupt range of a segment can be discarded without data loss, regardless of
+/// what it contained.
 ///
-/// | possible content | not needed because |
+/// | possible content | why it can be ruled out or is not needed |
 /// |---|---|
-/// | a current set | the index has no record there |
-/// | a replaced set | a newer record of its key hides older ones |
-/// | a tombstone | no tombstone counted in this segment hides anything any more |
-/// | an expired set that was removed from the index | no record with an expiry time was ever counted in it |
-/// | entries and states of replicated logs | segments with needed ones are not rewritten |
-/// | a value that a later record refers to | no such record was ever found for this segment |
+/// | a live `Set` | no index entry points into the range |
+/// | an overwritten `Set` | a newer record of its key shadows older ones |
+/// | a tombstone | no tombstone counted in this segment still shadows anything |
+/// | an expired `Set` that was removed from the index | no expiring record was ever counted in this segment |
+/// | entries and states of replicated logs | a segment is not rewritten while these are needed |
+/// | a value that a later record refers to | no reference to this segment was ever found |
 pub(super) fn can_discard(
     contents: &Contents,
     victim: &Segment,
@@ -86,10 +89,11 @@ pub(super) fn can_discard(
         && contents.live_records_in(victim, part).next().is_none()
 }
 
-/// Decides about the record at `location`. Tombstones older than `floor` hide nothing.
+/// Decides whether to keep the record at `location`. Tombstones with a sequence number below
+/// `floor` can be dropped.
 ///
 /// # Errors
-/// If another record may refer to the value of this one, and cannot be read.
+/// Fails if another record that may refer to this record's value cannot be read.
 pub(super) fn fate(
     contents: &Contents,
     replicas: &Replicas,
@@ -98,8 +102,8 @@ pub(super) fn fate(
     location: Location,
     floor: Sequence,
 ) -> Result<Fate> {
-    // Segments with entries that are still needed are not rewritten. Newer states exist elsewhere.
-    // The output has its own dictionary.
+    // These records are never copied: a segment is only rewritten once its log entries are no
+    // longer needed and newer states exist elsewhere, and the output has its own dictionary.
     if matches!(record.kind, Kind::Entry | Kind::State | Kind::Dictionary) {
         return Ok(Fate::Drop);
     }
@@ -119,7 +123,7 @@ pub(super) fn fate(
     if keyspace.is_removed(record.key, record.sequence) {
         return Ok(Fate::Drop);
     }
-    // A truncated entry must never take effect.
+    // An entry that was truncated from its replicated log must never take effect.
     if !live && origin == Origin::Entry && replicas.is_dead(record.shard, record.sequence) {
         return Ok(Fate::Drop);
     }

@@ -1,5 +1,9 @@
-//! Gathering: brings the records of ordered keyspaces together across segments, so that a range of
-//! keys needs few reads from the disk. It is an external sort.
+//! Defragments ordered keyspaces, so that a range scan needs few disk reads.
+//!
+//! The log stores records in write order, so adjacent keys can be scattered across many segments.
+//! Once the log no longer fits in memory, a scan may then need a disk read for every key.
+//! Defragmentation restores locality with an external merge sort: it first sorts each segment, and
+//! then merges the sorted runs.
 //!
 //! ```text
 //!  log         [ a1 b1 c1 a2 b2 c2 ]  [ a3 b3 c3 a4 b4 c4 ]
@@ -9,23 +13,25 @@
 //!  survivors   [ a1 a2 a3 a4 b1 b2 ]  [ b3 b4 c1 c2 c3 c4 ]
 //! ```
 //!
-//! | file | idea |
+//! | module | purpose |
 //! |---|---|
-//! | [`sample`] | what reading ranges costs in each segment, according to the trees |
-//! | [`plan`] | which segments are worth gathering together |
-//! | [`merge`] | copies their records, step by step |
-//! | [`batch`] | reads the records of a step with few requests |
+//! | [`sample`] | estimates the cost of range scans in each segment from the indexes |
+//! | [`plan`] | chooses the segments that are worth merging |
+//! | [`merge`] | copies their records incrementally |
+//! | [`batch`] | reads the records for one step with few disk requests |
 //!
 //! # Invariants
-//! - A merge only copies current records. It drops nothing and removes no segment. So it leaves what
-//!   a crash during a rewrite leaves: two copies with equal content and sequence.
-//! - A merge may end after any step. Nothing about it is stored, and the next plan finds the rest.
-//! - The originals count as stale when the merge has ended. Otherwise compaction would rewrite the
-//!   half-emptied sources. Checkpoints count them at once.
-//! - Only segments that compaction may rewrite are gathered, so their space can be freed.
+//! - A merge only copies live records. It drops nothing and removes no segment, so it leaves the
+//!   same state as a crash during a rewrite: two copies with identical contents and sequence
+//!   numbers.
+//! - A merge may stop after any step. Its progress is not persisted, and the next plan finds the
+//!   remaining work.
+//! - The original records count as stale only once the merge has finished, because compaction would
+//!   otherwise rewrite the half-emptied sources. Checkpoints count them as stale immediately.
+//! - Only segments that compaction may rewrite are defragmented, so their space can be reclaimed.
 //! - The maintenance lock is released after each step.
-//! - In the background, originals and garbage together exceed the limit of
-//!   [backpressure](super::backpressure) by at most one step.
+//! - In the background, originals and garbage together exceed the
+//!   [backpressure](super::backpressure) limit by at most one step.
 
 mod batch;
 mod merge;
@@ -49,54 +55,62 @@ use crate::manifest::Role;
 use crate::options::Options;
 use crate::throttle::Throttle;
 
-/// A segment is gathered if that divides the cost of reading its records by this.
+/// Minimum factor by which defragmenting a segment must reduce the cost of reading its records.
 const GAIN: f64 = 2.0;
-/// The same while the store is busy. Waiting for more segments saves copies.
+/// Minimum factor by which defragmentation must reduce the read cost while the store is busy. It is
+/// higher because waiting for more segments saves copying.
 const BUSY_GAIN: f64 = 4.0;
-/// Maximum number of segments in one job. It limits the disk space, and keeps the reads long.
+/// Maximum number of segments in one job. This bounds the extra disk space and keeps individual
+/// reads large.
 const MOST_SOURCES: u64 = 32;
-/// An idle store may end the segment being written from this part of its size.
+/// An idle store may seal the active segment for defragmentation once it holds the segment size
+/// divided by this value.
 const PART_OF_SEGMENT: u64 = 16;
-/// A full compaction copies at most this multiple of the log, whatever is written meanwhile.
+/// During a full compaction, defragmentation copies at most this multiple of the log size,
+/// regardless of concurrent writes.
 const MOST_PASSES: u64 = 16;
 
-/// The cost of one request to the disk, in bytes that it could transfer instead. Small segments
-/// have a lower one, so that a whole segment is always worth several requests.
+/// Returns the fixed cost of one disk request, expressed as the bytes that could be transferred in
+/// the same time. The cost is scaled down for small segments, so that a whole segment is always
+/// worth several requests.
 fn request_cost(options: &Options) -> u64 {
     (options.segment_size / 4).min(64 << 10)
 }
 
 enum Job {
-    /// Segments of the log to rewrite, the last one first.
+    /// Sort these log segments by rewriting them, starting from the end of the list.
     Sort(Vec<SegmentId>),
     Merge(Merge),
 }
 
-/// The state of gathering between its steps.
+/// The state that incremental defragmentation keeps between steps.
 #[derive(Default)]
 pub struct Gathering {
     job: Option<Job>,
-    /// Whether the last job sorted. Then a merge comes first, so that a growing log cannot starve it.
+    /// Whether the last job was a sort. If so, a merge is preferred next, so that a growing log
+    /// cannot starve merging.
     has_sorted: bool,
-    /// The candidates of the last plan, and whether each was sealed.
+    /// The segments considered by the last plan, and whether each was sealed.
     planned: Vec<(SegmentId, bool)>,
-    /// The gain that the last plan required.
+    /// The reduction in read cost that the last plan required, as a factor.
     planned_gain: f64,
-    /// Later segments of the log are ignored.
+    /// The newest log segment to consider. Later ones are ignored.
     newest: Option<SegmentId>,
     done: Compacted,
     /// Bytes that merges have copied.
     merged: u64,
-    /// Whether there was too much garbage. The next job then begins when compaction has finished.
+    /// Whether work was suspended because of too much garbage. The next job starts once compaction
+    /// has finished.
     awaits_compaction: bool,
 }
 
 impl Gathering {
-    /// As [`run_background`](Gathering::run_background), but ends the job if the log has too much
-    /// garbage. Compaction then rewrites the rest of its sources, and a later job merges that.
+    /// Runs one step like [`run_background`](Gathering::run_background), but abandons the job if
+    /// the log contains too much garbage. Compaction then rewrites what remains of the source
+    /// segments, and a later job merges the result.
     ///
     /// # Errors
-    /// As [`Compactor::run_background`].
+    /// Fails in the same cases as [`Compactor::run_background`].
     pub fn run_bounded(
         &mut self,
         compactor: &Compactor,
@@ -119,10 +133,11 @@ impl Gathering {
         Ok(ControlFlow::Break(()))
     }
 
-    /// Does one step if the log exceeds the memory budget. Continues if more steps may follow.
+    /// Runs one defragmentation step if the log exceeds the memory budget. Returns `Continue` if
+    /// there may be more work.
     ///
     /// # Errors
-    /// As [`Compactor::run_background`].
+    /// Fails in the same cases as [`Compactor::run_background`].
     pub fn run_background(
         &mut self,
         compactor: &Compactor,
@@ -138,8 +153,9 @@ impl Gathering {
         Ok(ControlFlow::Break(()))
     }
 
-    /// Gathers all that is worth it, and removes the emptied segments. This frees nothing, so it ends
-    /// if disk space is short, or if a snapshot would keep the old segments.
+    /// Defragments all segments that benefit from it, and removes the emptied ones. Because this
+    /// reclaims no space, it stops if disk space is low or if a snapshot would keep the old
+    /// segments alive.
     pub(super) fn run_full(
         compactor: &Compactor,
         progress: &mut dyn FnMut(Progress),
@@ -214,13 +230,13 @@ impl Gathering {
         compactor.checkpoint_if_due(&mut survivors, effort)?;
         drop(survivors);
         if !self.has_sorted {
-            // A backup that waits for the lock gets it now.
+            // Give a backup that is waiting for the maintenance lock a chance to acquire it.
             throttle.pause();
         }
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Rewrites the next segment. Returns the rest of the job.
+    /// Sorts the next segment by rewriting it. Returns the remainder of the job, if any.
     fn sort(
         &mut self,
         compactor: &Compactor,
@@ -242,7 +258,7 @@ impl Gathering {
         Ok((!segments.is_empty()).then_some(Job::Sort(segments)))
     }
 
-    /// Copies the next records. Returns the rest of the job.
+    /// Runs one step of a merge. Returns the remainder of the job, if any.
     fn merge(
         &mut self,
         compactor: &Compactor,
@@ -251,7 +267,8 @@ impl Gathering {
         throttle: &mut Throttle<'_>,
     ) -> Result<Option<Job>> {
         let step = merge.step(compactor, survivors, throttle);
-        // Copies that were not written are valid only at their offset in this output.
+        // Discard unwritten copies, because they are only valid at their intended offset in the
+        // current output segment.
         survivors.discard();
         if let Ok(ControlFlow::Continue(copied)) = step {
             self.merged += copied;
@@ -261,7 +278,8 @@ impl Gathering {
         step.and(end_merge(compactor, survivors)).map(|()| None)
     }
 
-    /// Finds the next job. Looks at the trees only if the segments have changed.
+    /// Plans the next job. The indexes are sampled only if the segments have changed since the last
+    /// plan.
     fn plan(
         &mut self,
         compactor: &Compactor,
@@ -304,7 +322,8 @@ impl Gathering {
         }))
     }
 
-    /// The segments that may be gathered, oldest first. Those being written must be ended for it.
+    /// Returns the segments that are eligible for defragmentation, oldest first. Any that are still
+    /// open must be sealed before use.
     fn candidates(
         &self,
         compactor: &Compactor,
@@ -327,7 +346,8 @@ impl Gathering {
 
 fn end_merge(compactor: &Compactor, survivors: &mut Survivors) -> Result<()> {
     compactor.count_originals_as_stale();
-    // Otherwise shorter runs would follow in this segment, and the long one be copied with them.
+    // Seal the output. Otherwise, shorter runs would be appended to it, and merging those would
+    // copy the long run again.
     survivors.seal(&compactor.segments)
 }
 
@@ -335,7 +355,8 @@ fn may_gather(compactor: &Compactor, segment: &Segment) -> bool {
     may_rewrite(compactor, segment, Effort::Full, compactor.options.disk.monotonic())
 }
 
-/// How many segments a job may copy: they take at most half of the free disk space.
+/// Returns the maximum number of segments that a job may copy, such that the copies use at most
+/// half of the free disk space.
 fn most_sources(compactor: &Compactor, candidates: &[Arc<Segment>]) -> usize {
     let segments = &compactor.segments;
     let free = segments.disk.free_space(segments.names.folder()).unwrap_or(0);

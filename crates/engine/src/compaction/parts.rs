@@ -1,4 +1,8 @@
-//! Rewrites a segment in parts, if the disk has no space to copy all its live records at once.
+//! Rewrites a segment incrementally when the disk is too full to hold a copy of all of its live
+//! records.
+//!
+//! The victim is processed from its end and truncated after each part, which frees the space for
+//! the next part.
 //!
 //! ```text
 //!  victim      [ a x b x │ c x x d ]     1. copy and sync the live records of the last part
@@ -7,15 +11,16 @@
 //! ```
 //!
 //! # Invariants
-//! - A part is removed only after its live records are durable elsewhere, and all readers have left
+//! - A part is removed only after its live records are durable elsewhere and all readers have left
 //!   it.
-//! - The rest of the victim counts as one more segment in which tombstones may hide older records.
-//! - No part is removed while a value in the victim is held, or if one was held since the live
-//!   records of the part were copied.
-//! - No part is removed while a reader borrows a value in the victim.
-//! - A file with a second name, for example in a backup, is never truncated.
-//! - A batch of writes may be split. A sealed segment is synced and applied, so recovery keeps the
-//!   records before the new end. An entry of a replicated log, or a state, is never separated from
+//! - The remainder of the victim counts as another segment in which tombstones may shadow older
+//!   records.
+//! - No part is removed while there is a hold on a value in the victim, or if there has been one
+//!   since the part's live records were copied.
+//! - No part is removed while a reader borrows a value from the victim.
+//! - A file that has another hard link, for example from a backup, is never truncated.
+//! - A write batch may be split, because a sealed segment is synced and applied, so recovery keeps
+//!   the records before the new end. An entry or state of a replicated log is never separated from
 //!   its effects.
 
 use std::ops::Range;
@@ -34,23 +39,24 @@ use crate::log::segment::HEADER_LENGTH;
 use crate::reclaim;
 use crate::record::{Batch, Kind};
 
-/// Approximate number of places at which a segment can be split.
+/// Approximate number of candidate split points in a segment.
 const PLACES: u64 = 4096;
 /// Minimum space to use for a part, in bytes.
 const LEAST: u64 = 4 << 10;
 
 impl Survivors {
-    /// As `rewrite`, but uses only the disk space that there is, and does not sort the records.
+    /// Rewrites a segment like `rewrite`, but within the available disk space and without sorting
+    /// the records.
     ///
     /// # Errors
-    /// [`Error::DiskFull`] if not even one record could be moved. Parts that were already removed
-    /// stay removed.
+    /// Returns [`Error::DiskFull`] if not even one record could be moved. Parts that were already
+    /// removed stay removed.
     pub(super) fn rewrite_in_parts(
         &mut self,
         compactor: &Compactor,
         Victim { segment: victim, output }: &Victim,
     ) -> Result<Option<u64>> {
-        // Copies would only use up the reserve if the segment cannot be truncated afterwards.
+        // If the segment cannot be truncated afterward, copying would only use up the disk reserve.
         if !compactor.segments.may_truncate(victim) || !reclaim::wait_for_slow_readers() {
             return Err(Error::DiskFull { path: victim.path.clone() });
         }
@@ -117,7 +123,8 @@ impl Survivors {
                 }
                 Step::End => break,
                 Step::Bad(_) => {
-                    // Checked before: it can be discarded.
+                    // The earlier scan for split points has confirmed that this corrupt range can
+                    // be discarded.
                     let end = scanner.next_valid()?;
                     scanner.seek(end);
                     origins.skip_corruption();
@@ -143,18 +150,19 @@ impl Survivors {
     }
 }
 
-/// Returns the maximum length of a part. It must fit on the disk even if all its records are live,
-/// and if concurrent writes take all the space that they may: a part that is only half copied frees
-/// nothing.
+/// Returns the maximum length of a part in bytes. A half-copied part frees nothing, so the part
+/// must fit on the disk even if all of its records are live and concurrent writes use all the space
+/// they are allowed.
 fn space_for_a_part(compactor: &Compactor) -> u64 {
-    // If there is too little space, the reserve takes what the previous part has freed.
+    // Even if the disk reserve cannot be fully restored, it absorbs the space that the previous
+    // part freed.
     let _ = compactor.segments.restore_reserve(0);
-    // The file system needs some space for itself.
+    // Leave a margin for file system overhead.
     (compactor.segments.reserve.assured_for_compaction() / 4 * 3).max(LEAST)
 }
 
-/// Offsets at which the victim can be split, in ascending order and not too close to each other.
-/// `None` if corrupt data may still be needed.
+/// Returns well-spaced offsets at which the victim can be split, in ascending order. Returns `None`
+/// if it contains corrupt data that may still be needed.
 fn places_to_cut(compactor: &Compactor, victim: &Segment) -> Result<Option<Vec<u64>>> {
     let floor: Sequence = Survey::of(&compactor.segments).oldest_birth();
     let file = victim.file();
@@ -212,7 +220,7 @@ mod tests {
         let first = segments.all().remove(0);
         let copy = first.path.with_extension("copy");
         let content = disk.contents(&first.path);
-        // Another process may create this name while compaction copies the records.
+        // Another process may create such a hard link while compaction is copying the records.
         disk.hard_link(&first.path, &copy).unwrap();
         segments.cut(&first, HEADER_LENGTH).unwrap();
         assert!(disk.contents(&copy) == content);

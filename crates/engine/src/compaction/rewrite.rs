@@ -37,12 +37,13 @@ impl Survivors {
         let holds = victim.segment.holds();
         self.missed = false;
         if !victim.segment.is_at_rest() {
-            // A value in it was held after it was chosen.
+            // A writer placed a hold on one of the segment's values after the segment was chosen.
             return Ok(());
         }
         let Contents { segments, keyspaces, .. } = &*compactor.contents;
         let Ok(rewriting) = Rewriting::begin(segments, keyspaces, &victim.segment) else {
-            // An unreadable record may be the newest one of its key.
+            // Leave the segment alone, because an unreadable record may be the newest one for its
+            // key.
             victim.segment.pause_compaction(Some(compactor.options.disk.monotonic() + UNREADABLE));
             return Ok(());
         };
@@ -55,20 +56,21 @@ impl Survivors {
         if let Err(error) = &rewritten
             && (error.is_unreadable() || error.is_corruption())
         {
-            // Otherwise it would be tried again and again, and no other segment rewritten. The
-            // device may recover.
+            // Skip the segment for a while, because constant retries would starve all other
+            // segments. The pause is temporary because the device may recover.
             victim.segment.pause_compaction(Some(compactor.options.disk.monotonic() + UNREADABLE));
             rewritten = Ok(None);
         }
-        // Copies that were not written are valid only at their offset in this output.
+        // Discard unwritten copies, because they are only valid at their intended offset in the
+        // current output segment.
         self.discard();
         if matches!(rewritten, Err(Error::DiskFull { .. })) && self.is_output_unused() {
             self.end_output(&compactor.segments)?;
         }
         if let Some(copied) = rewritten? {
             if victim.segment.holds() != holds || self.missed {
-                // A reference to such a value may have been missed. The next rewrite will have
-                // little to copy.
+                // Keep the segment, because a new reference to one of its values may have been
+                // missed. The next rewrite will have little to copy.
                 return self.make_durable(compactor);
             }
             // Nothing in the segment is needed any more, even if its removal fails.
@@ -83,8 +85,8 @@ impl Survivors {
     }
 
     /// Copies the records of `victim` that must be kept, and updates the index. Returns the number
-    /// of bytes copied. `None` if it was interrupted, or if the segment is corrupt and was left
-    /// alone.
+    /// of bytes copied, or `None` if the rewrite was interrupted or abandoned because of
+    /// corruption.
     pub(super) fn rewrite(
         &mut self,
         compactor: &Compactor,
@@ -128,11 +130,11 @@ struct Rewrite<'a> {
     survivors: &'a mut Survivors,
     compactor: &'a Compactor,
     victim: &'a Segment,
-    /// Tombstones below this sequence hide nothing.
+    /// Tombstones below this sequence number shadow nothing and can be dropped.
     floor: Sequence,
     effort: Effort,
     throttle: Throttle<'a>,
-    /// Bytes of the copies so far.
+    /// Number of bytes copied so far.
     copied: u64,
 }
 
@@ -144,7 +146,8 @@ impl Rewrite<'_> {
         let mut origins = Origins::default();
         loop {
             if !victim.is_being_rewritten_at(scanner.offset()) {
-                // Later, each record of this stretch would need a read from the disk.
+                // Copy the deferred records while this chunk is still cached. Later, each of them
+                // would need its own disk read.
                 if deferred.needs_second_read() && self.copy_in_order(&mut deferred)?.is_break() {
                     return Ok(None);
                 }
@@ -188,7 +191,8 @@ impl Rewrite<'_> {
         Ok(Some(self.copied))
     }
 
-    /// Reads, checks and copies the deferred records. Breaks if the store is being closed.
+    /// Reads, verifies and copies the deferred records in sorted order. Returns `Break` if the
+    /// store is closing.
     fn copy_in_order(&mut self, deferred: &mut Deferred) -> Result<ControlFlow<()>> {
         let Rewrite { compactor, victim, floor, .. } = *self;
         let mut content = Vec::new();
@@ -197,8 +201,8 @@ impl Rewrite<'_> {
                 Some(record) => record,
                 None => read_into(victim, offset, &mut content)?,
             };
-            // The key may have changed since the scan. Also, a new output takes its `born` from this
-            // decision, which must therefore be recent.
+            // Decide again, because the key may have changed since the scan. A new output segment
+            // also takes its `born` sequence number from the decision, so it must be recent.
             let from = victim.location(offset);
             self.copy(&record, Decision::about(compactor, &record, origin, from, floor)?)?;
             if self.end_step_if_due()?.is_break() {
@@ -215,7 +219,8 @@ impl Rewrite<'_> {
         Ok(())
     }
 
-    /// Writes the copies and pauses, if enough work was done. Breaks if the store is being closed.
+    /// Flushes the buffered copies and pauses once enough work has been done. Returns `Break` if
+    /// the store is closing.
     fn end_step_if_due(&mut self) -> Result<ControlFlow<()>> {
         if self.survivors.scratch.len() < STEP_BYTES && !self.throttle.is_due() {
             return Ok(ControlFlow::Continue(()));
@@ -229,8 +234,8 @@ impl Rewrite<'_> {
     }
 }
 
-/// The record at `offset`, with its key and value in `content`. So the thread is not pinned while it
-/// writes the copy.
+/// Reads the record at `offset`, copying its key and value into `content` so that the thread does
+/// not stay pinned while it writes the output.
 fn read_into<'a>(segment: &Segment, offset: u64, content: &'a mut Vec<u8>) -> Result<Record<'a>> {
     let (record, key_length) = segment.record(&pin(), offset, |_, record| {
         content.clear();

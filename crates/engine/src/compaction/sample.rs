@@ -1,4 +1,5 @@
-//! A sample of the live values of a segment. It trains a dictionary, and shows what one would save.
+//! Samples the live values of a segment, in order to train a compression dictionary and estimate
+//! its savings.
 //!
 //! ```text
 //!  segment  │███      ███      ███      ███      │     a few large reads
@@ -15,27 +16,29 @@ use crate::reclaim::pin;
 use crate::record::{Kind, MAX_COMPRESSED_VALUE, Record, encoded_length};
 use crate::store::contents::Contents;
 
-/// Number of places at which a segment is read.
+/// Number of positions at which a segment is sampled.
 const PLACES: u64 = 6;
-/// Bytes read at each place. The longest value that is compressed fits, wherever it begins.
+/// Number of bytes read at each sample position. This is enough for the largest compressible value,
+/// wherever it begins.
 const WINDOW: u64 = 160 << 10;
-/// Bytes of values that are taken from each place, and at most one value more.
+/// Sampling at a position stops once this many bytes of values have been collected.
 const TAKEN: usize = 80 << 10;
-/// Shorter values are never compressed.
+/// Values shorter than this many bytes are never compressed.
 const SHORTEST: usize = 64;
-/// A value is stored compressed if that saves one in this many of its bytes.
+/// A value is stored compressed only if that saves at least its length divided by this number.
 const LEAST_SAVING: usize = 8;
-/// A dictionary has at most one in this many bytes of a segment.
+/// A dictionary is limited to the segment size divided by this value.
 const PART_OF_SEGMENT: u64 = 64;
-/// A dictionary has at most one in this many bytes of the values that train it.
+/// A dictionary is limited to the size of its training data divided by this value.
 const PART_OF_TRAINING: usize = 16;
-/// Shorter dictionaries are not trained. They are the start of a value.
+/// Minimum size in bytes of a trained dictionary. Below this size, the beginning of a value serves
+/// as the dictionary instead.
 const SHORTEST_TRAINED: usize = 512;
 /// Values are split into pieces of this length for training, which needs many samples.
 const PIECE: usize = 4 << 10;
 
-/// Whether compaction tries to compress the value of a record. Ranges of ordered keyspaces read many
-/// records at once, and would become several times slower.
+/// Returns whether compaction should try to compress a record's value. Ordered keyspaces are
+/// excluded, because range scans read many records and would become several times slower.
 pub(super) fn is_compressible(contents: &Contents, record: &Record<'_>) -> bool {
     let kind = || contents.keyspaces.get(record.keyspace, &pin()).map(|keyspace| keyspace.kind);
     record.kind == Kind::Set
@@ -43,26 +46,26 @@ pub(super) fn is_compressible(contents: &Contents, record: &Record<'_>) -> bool 
         && kind() == Some(KeyspaceKind::Hashed)
 }
 
-/// The compressed value, if it saves enough.
+/// Compresses `value`, or returns `None` if that saves too little.
 pub(super) fn compress<'e>(encoder: &'e mut Encoder, value: &[u8]) -> Option<&'e [u8]> {
     encoder.compress(value).filter(|it| it.len() <= value.len() - value.len() / LEAST_SAVING)
 }
 
 #[derive(Default)]
 pub(super) struct Sample {
-    /// The compressible values.
+    /// The sampled values that are eligible for compression.
     values: Vec<Vec<u8>>,
-    /// Bytes of all live records that were read, before compression.
+    /// Uncompressed size in bytes of all live records that were read.
     live: u64,
-    /// Bytes of the places that were read.
+    /// Number of segment bytes that were scanned for the sample.
     read: u64,
 }
 
 impl Sample {
-    /// Skips corrupt records.
+    /// Samples the live values of `segment`, skipping corrupt records.
     ///
     /// # Errors
-    /// [`Error::Io`](crate::Error::Io).
+    /// Returns [`Error::Io`](crate::Error::Io) if the segment cannot be read.
     pub fn of(contents: &Contents, segment: &Segment) -> Result<Sample> {
         let file = segment.file();
         let first = segment.data_start();
@@ -87,7 +90,8 @@ impl Sample {
                     }
                     Step::Bad(_) => {
                         let next = scanner.next_valid()?;
-                        // Most likely a part of a value that is too long.
+                        // The skipped bytes are most likely part of a value that is too large to
+                        // compress, so count them as live.
                         sample.live += next - scanner.offset();
                         scanner.seek(next);
                     }
@@ -99,7 +103,7 @@ impl Sample {
         Ok(sample)
     }
 
-    /// Returns the number of bytes that were taken.
+    /// Adds a live record to the sample. Returns the number of value bytes collected from it.
     fn add(&mut self, contents: &Contents, record: &Record<'_>) -> usize {
         self.live += encoded_length(record.key.len(), record.value.len(), record.expires_at);
         if !is_compressible(contents, record) {
@@ -109,17 +113,18 @@ impl Sample {
         record.value.len()
     }
 
-    /// The part of the live records that is compressible values, from 0 to 1.
+    /// Returns the fraction of the live bytes that consists of compressible values, from 0 to 1.
     pub fn compressible_share(&self) -> f64 {
         self.values.iter().map(Vec::len).sum::<usize>() as f64 / self.live.max(1) as f64
     }
 
-    /// An estimate of the live bytes of the segment, before compression.
+    /// Estimates the uncompressed size in bytes of the segment's live records.
     pub fn live_bytes(&self, segment: &Segment) -> f64 {
         segment.records_length() as f64 * self.live as f64 / self.read.max(1) as f64
     }
 
-    /// A dictionary from every second value. It has only text that several of them share.
+    /// Trains a dictionary on every second sampled value. The dictionary only contains text that
+    /// several values share.
     pub fn train(&self, segment_size: u64) -> Option<Dictionary> {
         let values: Vec<_> = self.values.iter().step_by(2).map(Vec::as_slice).collect();
         let text = secrets::scrambled(&values);
@@ -132,15 +137,16 @@ impl Sample {
         let size = longest.min(text.len() / PART_OF_TRAINING);
         let trained = (size >= SHORTEST_TRAINED).then(|| compression::train(pieces(), size));
         let bytes = trained.flatten().or_else(|| {
-            // The zero keeps zstd from taking a user's value for a trained dictionary.
+            // The leading zero prevents zstd from mistaking a user's value for a trained
+            // dictionary.
             let first = pieces().next()?.iter().take(longest.min(SHORTEST_TRAINED) - 1);
             Some([0].iter().chain(first).copied().collect())
         })?;
         Dictionary::new(&bytes, segment_size)
     }
 
-    /// The part of their length that compressible values keep, from 0 to 1. It is measured on the
-    /// values that train nothing: a dictionary contains parts of the others.
+    /// Returns the ratio of compressed to original size, from 0 to 1. It is measured on the values
+    /// held out from training, because the dictionary contains fragments of the others.
     pub fn ratio(&self, dictionary: &Dictionary) -> f64 {
         let Some(mut encoder) = dictionary.encoder() else { return 1.0 };
         let mut plain = 0;

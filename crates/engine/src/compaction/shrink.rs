@@ -1,7 +1,8 @@
-//! Rewrites segments only to compress their values, the oldest first.
+//! Rewrites segments, oldest first, for the sole purpose of compressing their values.
 //!
-//! Only segments without a dictionary are rewritten, and only into segments with one. So a record is
-//! copied once for this reason. A segment that would not shrink is sampled once after each opening.
+//! Only segments without a dictionary are rewritten, and only into segments that have one, so each
+//! record is copied at most once for this purpose. An incompressible segment is sampled once each
+//! time the store is opened.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,12 +16,13 @@ use crate::log::Segment;
 use crate::options::Compression;
 
 impl Compactor {
-    /// Whether compaction writes all values plain, even those that were compressed.
+    /// Returns whether compaction writes all values uncompressed, including those that are
+    /// currently compressed.
     pub(super) fn never_compresses(&self) -> bool {
         self.options.compression == Compression::Never
     }
 
-    /// Whether compaction now compresses plain values.
+    /// Returns whether compaction should currently compress uncompressed values.
     pub(super) fn compresses(&self) -> bool {
         let is_wanted = match self.options.compression {
             Compression::Never => false,
@@ -30,10 +32,10 @@ impl Compactor {
         is_wanted && IS_AVAILABLE
     }
 
-    /// Judges one segment, and rewrites it if it shrinks enough.
+    /// Samples one segment, and rewrites it if it compresses well enough.
     ///
     /// # Errors
-    /// As [`run_background`](Compactor::run_background).
+    /// Fails in the same cases as [`run_background`](Compactor::run_background).
     pub fn shrink_one(&self) -> Result<Compacted> {
         let mut done = Compacted::default();
         if self.compresses() {
@@ -45,7 +47,7 @@ impl Compactor {
         Ok(done)
     }
 
-    /// The same for all segments, as a pass of a full compaction.
+    /// Rewrites every segment that compresses well enough, as one pass of a full compaction.
     pub(super) fn shrink_all(&self, progress: &mut dyn FnMut(Progress)) -> Result<Compacted> {
         let mut done = Compacted::default();
         let mut state = Progress::default();
@@ -69,7 +71,8 @@ impl Compactor {
         Ok(done)
     }
 
-    /// A snapshot would keep the old segment, so that the disk had both.
+    /// Returns whether `segment` is a candidate for compression. No segment is while a snapshot
+    /// exists, because the snapshot would keep the old file on disk next to the new one.
     fn may_shrink(&self, segment: &Segment) -> bool {
         segment.dictionary.get().is_none()
             && !segment.is_incompressible.load(Ordering::Relaxed)
@@ -88,7 +91,7 @@ impl Compactor {
         if !self.has_space_to_copy(&segment) {
             return Ok(());
         }
-        // A segment that cannot be read must not keep others from their turn.
+        // Treat an unreadable segment as incompressible, so that it does not block the others.
         let Ok(Some(dictionary)) = survivors.compressor.suited_for(self, &segment, Verdict::Final)
         else {
             segment.is_incompressible.store(true, Ordering::Relaxed);

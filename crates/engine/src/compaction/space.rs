@@ -1,5 +1,5 @@
-//! Compaction on a full or nearly full disk. It rewrites segments even if little of them is stale,
-//! until there is enough space or nothing left to free.
+//! Compaction on a full or nearly full disk. Segments are rewritten even if they contain little
+//! garbage, until there is enough free space or nothing is left to reclaim.
 
 use std::time::Duration;
 
@@ -12,34 +12,36 @@ use crate::log::reserve::{Claim, Fullness, REQUEST_TIMEOUT};
 use crate::reclaim;
 use crate::replicated::LockedLogs;
 
-/// A segment is ended if more than one in this many of its bytes are stale, and disk space is
-/// short.
+/// When disk space is low, an open segment is sealed once its garbage exceeds its size divided by
+/// this value.
 const STALE_PART: u64 = 64;
-/// With replicated logs, a segment is ended only if it has this many bytes of garbage. Kept entries
-/// can delay its removal for long, and each further segment takes a block of the disk.
+/// Minimum bytes of garbage for sealing a segment early in a replicated store. Retained log entries
+/// can delay its removal for a long time, and every additional segment occupies a disk block.
 const MIN_GARBAGE_WITH_ENTRIES: u64 = 4 << 10;
-/// How often a write makes space, if compaction on another thread takes that space each time.
+/// Maximum number of times a write frees space and retries, in case a concurrent compaction keeps
+/// taking that space.
 const ATTEMPTS: u32 = 4;
 /// Interval at which a write that waits for room measures the disk.
 const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The result of a pass over the segments.
+/// The outcome of an attempt to free disk space by compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pass {
-    /// There is enough space.
+    /// Enough disk space is now available.
     Enough,
     /// No segment is left to rewrite.
     Over,
-    /// A reader or other maintenance prevents progress. More copies would only use up the reserve.
+    /// A reader or another maintenance task is preventing progress. Further copies would only use
+    /// up the disk reserve.
     Blocked,
 }
 
 impl Compactor {
-    /// Runs `write`. If the disk is too full, and `claim` may use reserved space or the store
-    /// saves space, compacts the log and tries again.
+    /// Runs `write`. If it fails because the disk is full, compacts the log and retries, provided
+    /// that `claim` may use reserved space or the store is in space-saving mode.
     ///
     /// # Errors
-    /// Those of `write`.
+    /// Propagates errors from `write`.
     pub fn with_space<T>(
         &self,
         claim: impl FnOnce() -> Claim,
@@ -52,8 +54,9 @@ impl Compactor {
         }
     }
 
-    /// The caller's writers should wait before the disk is full. This is for the writes that were
-    /// on their way, or whose space compaction has taken for its copies.
+    /// Frees space and retries a write that grows the store. Callers are expected to hold back
+    /// writers before the disk fills up, so this handles writes that were already in flight, or
+    /// whose space compaction has used for its copies.
     #[cold]
     fn compact_and_grow<T>(&self, mut write: impl FnMut() -> Result<T>) -> Result<T> {
         let mut attempts = 1;
@@ -67,14 +70,14 @@ impl Compactor {
         }
     }
 
-    /// Frees space if the disk is nearly full. A store that saves space also keeps some for its
-    /// next checkpoint: without one, opening needs memory for all tombstones in the log.
+    /// Frees space if the disk is nearly full. In space-saving mode, it also makes room for the
+    /// next checkpoint, because startup without one needs memory for every tombstone in the log.
     pub fn keep_space(&self) {
         // Applying a replicated entry creates garbage without extending a segment.
         self.segments.reserve.divide(self.segments.shares(0));
         let is_backlogged = || self.segments.reserve.fullness() == Fullness::Backlogged;
         if is_backlogged() {
-            // Writers are waiting. After a failure, this is tried again in the next round.
+            // Writers are waiting for space. If this fails, the next maintenance round retries.
             let _ = self.make_space(Effort::ForRemoves, || !is_backlogged());
         }
         let mut wanted = 0;
@@ -88,7 +91,7 @@ impl Compactor {
         let is_enough =
             || !self.lacks_space() && (wanted == 0 || free().is_ok_and(|free| free >= wanted));
         if !is_enough() {
-            // Tried again in the next round.
+            // If this fails, the next maintenance round retries.
             let _ = self.make_space(Effort::ForWrites, is_enough);
         }
     }
@@ -137,7 +140,8 @@ impl Compactor {
             }
             let releases = reserve.releases_for_compaction();
             if pass != Pass::Blocked {
-                // Another thread may have rewritten the last stale segment.
+                // Another thread may have just rewritten the last stale segment, so wait for its
+                // space to be released.
                 self.await_removed_files();
             }
             let written = write();
@@ -150,14 +154,15 @@ impl Compactor {
         }
     }
 
-    /// Rewrites segments until `is_enough`, starting with the most stale ones. The reserve grows
-    /// back at the same time.
+    /// Rewrites segments, starting with the most stale, until `is_enough` returns true. The disk
+    /// reserve is replenished along the way.
     ///
     /// # Errors
-    /// As [`run_background`](Compactor::run_background), but without errors for a full disk.
+    /// Fails like [`run_background`](Compactor::run_background), except that a full disk is not an
+    /// error.
     pub fn make_space(&self, effort: Effort, mut is_enough: impl FnMut() -> bool) -> Result<Pass> {
         let mut is_done = || {
-            // If there is too little space, this is tried again later.
+            // If the reserve cannot be restored for lack of space, a later call retries.
             let _ = self.segments.restore_reserve(0);
             is_enough()
         };
@@ -165,7 +170,8 @@ impl Compactor {
             return Ok(Pass::Enough);
         }
         if self.segments.snapshots.exist() {
-            // Writes are more important.
+            // Writes take priority over snapshots, so end all snapshots to release the files that
+            // they retain.
             self.segments.snapshots.end_all();
             self.segments.delete_unneeded();
             let is_freed = self.await_removed_files();
@@ -176,7 +182,7 @@ impl Compactor {
                 return Ok(Pass::Blocked);
             }
         }
-        // Most displaced records are stale.
+        // Verify displaced records first, because most of them turn out to be stale.
         let _ = blind::verify_all(&self.segments, &self.contents.keyspaces);
         let Some(mut survivors) = self.maintenance.lock_soon() else { return Ok(Pass::Blocked) };
         self.count_originals_as_stale();
@@ -195,8 +201,8 @@ impl Compactor {
         drop(survivors);
         if self.replicas.in_use() {
             LockedLogs::new(&self.contents, self.log_end.lock(), &self.replicas).keep_states();
-            // No segment of the log may be rewritten until the newest states are durable, and nothing
-            // else syncs them while writes are refused or waiting.
+            // No log segment may be rewritten until the newest replication states are durable, and
+            // nothing else syncs them while writes are being rejected or delayed.
             self.syncer.sync()?;
         }
         // The second pass can drop tombstones that were needed for older segments.
@@ -213,20 +219,21 @@ impl Compactor {
         Ok(Pass::Over)
     }
 
-    /// Whether so little garbage is left that a write which does not fit now would not fit after
-    /// compaction either. Without this check, each such write would rewrite much of the log.
+    /// Returns whether so little garbage remains that compaction cannot make room for a rejected
+    /// write. Without this check, every such write would rewrite much of the log.
     fn is_futile(&self, effort: Effort) -> bool {
         self.segments.reserve.divide(self.segments.shares(0));
         effort == Effort::ForRemoves && !self.segments.reserve.is_worth_compacting()
     }
 
-    /// The space of a deleted file is freed after its last reader has left. First wait for readers
-    /// of the segment, then for readers of the file.
+    /// Releases the disk space of deleted segments, which requires waiting first for readers of the
+    /// segment and then for readers of its file.
     pub(super) fn free_removed_files(&self) {
         self.free_after(reclaim::wait_for_readers);
     }
 
-    /// As `free_removed_files`, but also waits for slow readers. Returns whether they have left.
+    /// Releases disk space like `free_removed_files`, but also waits for slow readers. Returns
+    /// whether all readers have finished.
     pub(super) fn await_removed_files(&self) -> bool {
         !self.signals.is_stopping() && self.free_after(reclaim::wait_for_slow_readers)
     }
@@ -239,7 +246,7 @@ impl Compactor {
         wait_for_readers()
     }
 
-    /// Whether there is ample space for a rewrite that is not needed to free any.
+    /// Returns whether there is ample disk space for an optional rewrite of `segment`.
     pub(super) fn has_space_to_copy(&self, segment: &Segment) -> bool {
         let free = self.segments.disk.free_space(self.segments.names.folder());
         !self.lacks_space() && free.is_ok_and(|free| free / 2 >= segment.end())

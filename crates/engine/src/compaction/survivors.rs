@@ -1,4 +1,5 @@
-//! The output of compaction: copies records to new segments, and points the index at the copies.
+//! Writes the output of compaction: copies live records to new segments, and points the index at
+//! the copies.
 
 use std::sync::Arc;
 
@@ -21,13 +22,13 @@ use crate::store::contents::Contents;
 use crate::store::deadline::NewerDeadline;
 use crate::store::meter::Reporter;
 
-/// Bytes of copied records after which a step ends.
+/// Number of bytes of copied records to buffer before flushing them.
 pub(super) const STEP_BYTES: usize = 256 << 10;
-/// Number of index entries updated while writers wait.
+/// Maximum number of index entries updated per acquisition of the index lock, which blocks writers.
 const SWAPS_AT_ONCE: usize = 64;
 
-/// The output of compaction: the records that survive. The open segment is kept between runs, so
-/// that many short runs do not leave many small segments.
+/// Writes the records that survive compaction. The output segment stays open between runs, so that
+/// many short runs do not produce many small segments.
 #[derive(Debug)]
 pub struct Survivors {
     pub(super) output: Option<Active>,
@@ -37,11 +38,12 @@ pub struct Survivors {
     filled: Vec<Arc<Segment>>,
     pub(super) scratch: Vec<u8>,
     moves: Vec<Move>,
-    /// Whether a key got another record while its value was copied with the deadline of the
-    /// previous one. The new record may refer to the same value.
+    /// Whether a key received a new record while its value was being copied with the previous
+    /// record's deadline. The new record may still refer to the original value.
     pub(super) missed: bool,
-    /// A segment, and the offset from which its records were copied although a reader then prevented
-    /// its truncation. The next attempt must not use the reserve for the same tombstones again.
+    /// The segment and offset of a tail that was copied but could not be truncated because of a
+    /// reader. This keeps the next attempt from spending the disk reserve on the same tombstones
+    /// again.
     pub(super) copied_tail: Option<(SegmentId, u64)>,
     pub(super) compressor: Compressor,
 }
@@ -61,17 +63,18 @@ impl Default for Survivors {
     }
 }
 
-/// What to do with a record, as decided just now.
+/// A freshly made decision on whether and how to copy a record.
 #[derive(Clone, Copy)]
 pub(super) struct Decision {
     pub(super) fate: Fate,
     from: Location,
-    /// The lowest sequence of a record that may replace it after this check.
+    /// The lowest sequence number that a record superseding this one after the decision can have.
     born: Sequence,
 }
 
 impl Decision {
-    /// Decides about the record at `from`. Tombstones older than `floor` hide nothing.
+    /// Decides whether to keep the record at `from`. Tombstones with a sequence number below
+    /// `floor` can be dropped.
     pub(super) fn about(
         compactor: &Compactor,
         record: &Record<'_>,
@@ -79,7 +82,7 @@ impl Decision {
         from: Location,
         floor: Sequence,
     ) -> Result<Decision> {
-        // Records that replace it from now on have this sequence or a later one.
+        // Any record that supersedes this one from now on has at least this sequence number.
         let born = compactor.segments.applied();
         let fate = fate(&compactor.contents, &compactor.replicas, record, origin, from, floor)?;
         Ok(Decision { fate, from, born })
@@ -91,7 +94,7 @@ impl Decision {
 struct Move {
     keyspace: KeyspaceNumber,
     hash: KeyHash,
-    /// The record that was copied.
+    /// The location of the record that was copied.
     original: Location,
     old: Location,
     offset: u64,
@@ -99,18 +102,19 @@ struct Move {
     sequence: Sequence,
     kind: Kind,
     expires: bool,
-    /// If the record at `old` is not the copied one, but has its newer deadline: the length of that
-    /// record.
+    /// The length of the record at `old`, if that is a `Deadline` record whose deadline was merged
+    /// into the copy.
     newer: Option<u64>,
 }
 
 impl Survivors {
-    /// The segment being written.
+    /// Returns the ID of the open output segment, if any.
     pub(super) fn output(&self) -> Option<SegmentId> {
         self.output.as_ref().map(|output| output.segment.id)
     }
 
-    /// Adds a record to the step if it must be kept. Returns its new length in bytes.
+    /// Buffers a copy of the record if it must be kept. Returns the length of the copy in bytes, or
+    /// 0 if the record is dropped.
     pub(super) fn copy(
         &mut self,
         compactor: &Compactor,
@@ -168,8 +172,8 @@ impl Survivors {
         Ok(length)
     }
 
-    /// Adds a record to the step, and returns its offset and length. `None` if there is no output
-    /// with room for it.
+    /// Encodes a record into the buffer and returns its offset and length, or `None` if there is no
+    /// output segment with room for it.
     fn encode(&mut self, compactor: &Compactor, record: &Record<'_>) -> Option<(u64, u64)> {
         let Active { segment, offset: written, .. } = self.output.as_ref()?;
         let dictionary = segment.dictionary.get();
@@ -192,7 +196,7 @@ impl Survivors {
         Some((offset, length))
     }
 
-    /// Ends the output, and creates one with room for `record`.
+    /// Closes the current output segment and creates a new one with room for `record`.
     fn next_output(
         &mut self,
         compactor: &Compactor,
@@ -216,19 +220,19 @@ impl Survivors {
         Ok(())
     }
 
-    /// Whether the output has no records yet.
+    /// Returns whether an output segment is open but contains no records yet.
     pub(super) fn is_output_unused(&self) -> bool {
         self.output.as_ref().is_some_and(|output| output.offset == HEADER_LENGTH)
     }
 
-    /// Ends the output. An empty output is removed. If it were sealed, it would stay forever, as it
-    /// has nothing to compact.
+    /// Closes the output segment, or removes it if it is empty. A sealed empty segment would remain
+    /// forever, because it contains no garbage to trigger its compaction.
     pub(super) fn end_output(&mut self, segments: &Segments) -> Result<()> {
         let is_unused = self.is_output_unused();
         let Some(output) = self.output.take() else { return Ok(()) };
         if is_unused {
             match segments.retire(std::slice::from_ref(&output.segment)) {
-                // There is no space to record the removal.
+                // Keep the segment if there is no space to record its removal in the manifest.
                 Err(Error::DiskFull { .. }) => {}
                 retired => return retired,
             }
@@ -237,14 +241,14 @@ impl Survivors {
         Ok(())
     }
 
-    /// Drops the records of the current step, and frees the memory of a large one.
+    /// Discards the buffered records, and shrinks the buffer if it has grown large.
     pub fn discard(&mut self) {
         self.scratch.clear();
         self.scratch.shrink_to(2 * STEP_BYTES);
         self.moves.clear();
     }
 
-    /// Writes the records of the step, and updates the index for those that are still current.
+    /// Writes the buffered records, and updates the index for those that are still live.
     pub(super) fn flush(&mut self, compactor: &Compactor) -> Result<()> {
         if self.moves.is_empty() {
             return Ok(());
@@ -277,10 +281,10 @@ impl Survivors {
         output.write(&self.scratch, &compactor.segments.fence)
     }
 
-    /// Makes all copies durable, and all newer records that replaced the others.
+    /// Syncs all copied records, as well as the newer records that superseded the dropped ones.
     pub(super) fn make_durable(&mut self, compactor: &Compactor) -> Result<()> {
         assert!(self.moves.is_empty(), "all copies are written before their originals are removed");
-        // Continues on a full disk: removing the compacted segment frees space.
+        // Proceed even if the disk is full, because removing the compacted segment will free space.
         unless_full(store_commits(compactor))?;
         compactor.syncer.sync()?;
         self.sync(&compactor.segments)?;
@@ -291,7 +295,7 @@ impl Survivors {
     /// Syncs the output segments.
     ///
     /// # Errors
-    /// [`Error::Io`], which also raises the fence.
+    /// Returns [`Error::Io`] if a sync fails, which also fences the store against further writes.
     pub fn sync(&mut self, segments: &Segments) -> Result<()> {
         segments.fence.check()?;
         let open = self.output.as_ref().map(|output| &output.segment);
@@ -306,10 +310,10 @@ impl Survivors {
         Ok(())
     }
 
-    /// Ends, syncs and seals the output, for example before a backup or when the store is closed.
+    /// Closes, syncs and seals the output segments, for example before a backup or at shutdown.
     ///
     /// # Errors
-    /// As [`sync`](Survivors::sync), and those of saving the manifest.
+    /// Fails if [`sync`](Survivors::sync) fails or the manifest cannot be saved.
     pub fn seal(&mut self, segments: &Segments) -> Result<()> {
         self.end_output(segments)?;
         self.sync(segments)?;
@@ -318,8 +322,9 @@ impl Survivors {
     }
 }
 
-/// Writes the commit index of each replicated log, if the store has `Deadline` records. Recovery applies entries only
-/// up to that index. With a stale one, it could revive an older `Deadline` record whose value compaction has removed.
+/// Persists the commit index of each replicated log if the store contains `Deadline` records.
+/// Recovery applies entries only up to that index, so an outdated index could resurrect an older
+/// `Deadline` record whose value compaction has removed.
 fn store_commits(
     Compactor { contents, segments, log_end, replicas, .. }: &Compactor,
 ) -> Result<()> {
@@ -331,11 +336,12 @@ fn store_commits(
     Ok(())
 }
 
-/// Updates the index to refer to the copies, which belong to the same keyspace. `written` has the
-/// records of the step. Returns whether this succeeded for all records that were merged with a newer
+/// Points the index at the copies in `moves`, which all belong to one keyspace and are encoded in
+/// `written`. Returns whether this succeeded for every record that was merged with a newer
 /// deadline.
 fn swap(contents: &Contents, output: &Active, moves: &[Move], written: &[u8]) -> bool {
-    // This search loads the slots into the CPU cache before writers have to wait.
+    // Look up the keys before locking the index, so that their slots are already in the CPU cache
+    // while writers wait.
     let guard = pin();
     let Some(keyspace) = contents.keyspaces.get(moves[0].keyspace, &guard) else {
         // The keyspace was dropped since the records were copied.
@@ -349,7 +355,8 @@ fn swap(contents: &Contents, output: &Active, moves: &[Move], written: &[u8]) ->
     std::hint::black_box(moves.iter().filter(is_there).count());
     let mut index = keyspace.index.lock();
     let mut all_merged = true;
-    // A copy has the weight of its original, but the first count may have passed only one of them.
+    // Moving a record does not change its metered weight, but the initial count, if still running,
+    // may have visited only one of the two locations.
     let is_counting = contents.metering.is_counting();
     for entry in moves {
         let new = output.segment.location(entry.offset);
@@ -370,7 +377,8 @@ fn swap(contents: &Contents, output: &Active, moves: &[Move], written: &[u8]) ->
                     contents.segment(entry.old, &guard).add_stale(length);
                 }
             }
-            // Replaced or removed since the check, so the copy is already stale.
+            // The key has been overwritten or removed since the decision, so the copy is already
+            // stale.
             Kind::Set | Kind::Deadline => {
                 output.segment.add_stale(entry.length);
                 all_merged &= entry.newer.is_none();
@@ -382,7 +390,7 @@ fn swap(contents: &Contents, output: &Active, moves: &[Move], written: &[u8]) ->
     all_merged
 }
 
-/// The key of a record that was just encoded.
+/// Returns the key of a freshly encoded record.
 fn key_of(record: &[u8]) -> &[u8] {
     let header = Header::decode(record).expect("it was just encoded");
     &record[header.key_range()]

@@ -1,4 +1,4 @@
-//! The progress of compaction, and what it does about corruption.
+//! Tests that compaction makes progress and handles corruption safely.
 
 mod backpressure;
 mod gather;
@@ -16,7 +16,8 @@ use crate::store::KvStore;
 use crate::store::batch::WriteBatch;
 use crate::store::core::Core;
 
-/// Copies what has to stay of a segment, and keeps the segment: a kill may come then.
+/// Copies the live records of one segment without removing it, as if the process were killed at
+/// that point.
 pub fn copy_one(core: &Core) {
     let mut survivors = core.maintenance.lock();
     if let Some(victim) =
@@ -81,7 +82,7 @@ fn open(disk: &SimDisk) -> Result<KvStore> {
     KvStore::open_with("/store", Options::tiny().disk(Arc::new(disk.clone())))
 }
 
-/// The store as it is opened without a checkpoint, which reads all of the log.
+/// Opens a crash image of the store without its checkpoint, which forces a replay of the whole log.
 fn reread(disk: &SimDisk) -> Result<KvStore> {
     let disk = disk.crashed_image(CrashPlan::LoseUnsynced);
     let checkpoint = PathBuf::from("/store/segments/checkpoint");
@@ -91,7 +92,7 @@ fn reread(disk: &SimDisk) -> Result<KvStore> {
     open(&disk)
 }
 
-/// Turns over a bit of the last place where `bytes` stand.
+/// Flips a bit in the last occurrence of `bytes` in the log. Returns its file and offset.
 fn flip(disk: &SimDisk, bytes: &[u8]) -> (PathBuf, u64) {
     let find = |contents: &[u8]| contents.windows(bytes.len()).rposition(|part| part == bytes);
     let logs = disk.files().into_iter().map(|(path, _)| path);
@@ -148,7 +149,7 @@ fn corruption_in_a_value_that_is_current_stays_until_it_is_repaired() {
     assert_eq!(reread(&disk).unwrap().len(), 200);
 }
 
-/// It would be chosen first each time, for what could be gained there.
+/// An unreadable segment that contains the most garbage must not be chosen over and over.
 #[test]
 fn a_segment_that_cannot_be_read_keeps_no_other_from_being_rewritten() {
     let disk = SimDisk::new();
@@ -161,14 +162,16 @@ fn a_segment_that_cannot_be_read_keeps_no_other_from_being_rewritten() {
     assert_eq!(store.get(key(199)).unwrap().as_deref(), Some(&b"first <199>"[..]));
 }
 
-/// Writes keys, has `hide` hide the one with this number from then on, and corrupts what hides it (the last place
-/// of `bytes`), while an older segment cannot be rewritten. Nothing of that may be lost.
-/// Returns how many corrupt places are left once the older segment was rewritten.
+/// Checks that a corrupt record is not dropped while it shadows an older value. `hide` shadows key
+/// 7, and the last occurrence of `bytes` is then corrupted while the older segment cannot be
+/// rewritten. Returns the number of corrupt ranges that remain after that segment has been
+/// rewritten.
 fn hides(hide: impl Fn(&SimDisk, &KvStore), bytes: &[u8]) -> usize {
     let disk = SimDisk::new();
     let store = written(&disk);
     hide(&disk, &store);
-    // Behind it, so that what hides the key stands in a sealed segment with much to gain.
+    // Write more data, so that the shadowing record ends up in a sealed segment with plenty of
+    // garbage.
     for _ in 0..3 {
         (100..200).for_each(|number| store.set(key(number), "later").unwrap());
     }
@@ -177,11 +180,12 @@ fn hides(hide: impl Fn(&SimDisk, &KvStore), bytes: &[u8]) -> usize {
     store.compact().unwrap();
     assert_eq!(corrupt_places(&store), 2);
     assert_eq!(store.get(key(7)).unwrap(), None);
-    // Without it, the older value would come back when the log is read again.
+    // The corrupt record must still be present. Without it, replaying the log would resurrect the
+    // older value.
     disk.flip_bit(&old, place, 0);
     assert!(matches!(reread(&disk), Err(Error::Corrupt { .. })));
     for _ in 0..2 {
-        // The corrupt one may be the first to be looked at.
+        // Compact twice, because the corrupt segment may be examined before the older one is gone.
         store.contents().segments.all().iter().for_each(|segment| segment.resume_compaction());
         store.compact().unwrap();
     }

@@ -1,7 +1,8 @@
-//! The dictionary of a segment: two equal records at its start. The value is the dictionary. The key
-//! is zeros, as many as let the second copy begin on another page.
+//! The compression dictionary of a segment, stored as two identical records at its start.
 //!
-//! One corrupt place therefore takes no other keys with it.
+//! The value of each record is the dictionary, and its key is zero padding that makes the second
+//! copy begin on a different page. A single corrupt page therefore cannot make the segment's other
+//! values unreadable.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -17,11 +18,12 @@ use crate::log::scan::{Scanner, Step};
 use crate::log::segment::HEADER_LENGTH;
 use crate::record::{self, Batch, Kind, Malformed, Record, Salt, encoded_length};
 
-/// The unit in which a disk loses data.
+/// Page size in bytes, which is the unit in which a disk loses data.
 const PAGE: usize = 4 << 10;
-/// Both copies end before this offset.
+/// Both copies of the dictionary end before this offset in the segment.
 const END: u64 = 64 << 10;
-/// The copies in smaller segments share a page, as the zeros would outweigh all savings.
+/// Minimum segment size for placing the two copies on separate pages. In smaller segments, the
+/// padding would outweigh the savings.
 const PADDED_FROM: u64 = 64 << 10;
 
 pub struct Dictionary {
@@ -37,10 +39,11 @@ impl fmt::Debug for Dictionary {
 }
 
 impl Dictionary {
-    /// Maximum length in bytes.
+    /// Maximum length of a dictionary in bytes.
     pub const LONGEST: usize = 16 << 10;
 
-    /// A dictionary for segments of this size. `None` if zstd refuses it.
+    /// Creates a dictionary for segments of `segment_size` bytes. Returns `None` if zstd rejects
+    /// it.
     pub fn new(bytes: &[u8], segment_size: u64) -> Option<Dictionary> {
         let end = HEADER_LENGTH as usize + record::HEADER_LENGTH + 1 + bytes.len();
         let padding = if segment_size < PADDED_FROM { 0 } else { end.next_multiple_of(PAGE) - end };
@@ -52,11 +55,11 @@ impl Dictionary {
         Some(Dictionary { key_length, bytes: bytes.into(), decoder })
     }
 
-    /// Gives a segment its dictionary, if it has an intact copy of one. Equal dictionaries share their
-    /// memory through `known`.
+    /// Loads the segment's dictionary, if it contains an intact copy. Identical dictionaries are
+    /// deduplicated through `known`.
     ///
     /// # Errors
-    /// [`Error::Io`](crate::Error::Io), unless a copy could be read.
+    /// Returns [`Error::Io`](crate::Error::Io) if a read fails and neither copy could be loaded.
     pub fn load(segment: &Segment, known: &mut HashMap<u64, Arc<Dictionary>>) -> Result<()> {
         let file = segment.file();
         let mut scanner = Scanner::new(segment, &*file, HEADER_LENGTH, file.length().min(END));
@@ -95,12 +98,13 @@ impl Dictionary {
         }
     }
 
-    /// Bytes of both copies.
+    /// Returns the on-disk size in bytes of both copies of the dictionary.
     pub fn stored_length(&self) -> u64 {
         2 * encoded_length(self.key_length, self.bytes.len(), None)
     }
 
-    /// Both copies, for the start of the segment with `salt`.
+    /// Encodes both copies of the dictionary, to be written at the start of the segment that uses
+    /// `salt`.
     pub fn encode(&self, salt: Salt) -> Vec<u8> {
         let record = Record {
             kind: Kind::Dictionary,
@@ -124,7 +128,7 @@ impl Dictionary {
         Encoder::new(&self.bytes)
     }
 
-    /// `None` unless the value has exactly `length` bytes.
+    /// Decompresses a value. Returns `None` unless the result is exactly `length` bytes long.
     pub fn decompress(&self, compressed: &[u8], length: usize) -> Option<Vec<u8>> {
         self.decoder.decompress(compressed, length)
     }

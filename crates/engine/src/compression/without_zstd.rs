@@ -1,4 +1,4 @@
-//! The codec of a build without zstd. No encoder or decoder can exist.
+//! A stub codec for builds without zstd. Its encoder and decoder cannot be constructed.
 
 pub const IS_AVAILABLE: bool = false;
 

@@ -1,4 +1,5 @@
-//! Zstandard (RFC 8878). A compressed value is one frame without its magic number.
+//! The Zstandard codec (RFC 8878). A compressed value is stored as a single frame without the magic
+//! number.
 
 use std::cell::Cell;
 
@@ -6,17 +7,17 @@ use zstd_safe::{CCtx, CParameter, DCtx, DDict};
 
 pub const IS_AVAILABLE: bool = true;
 
-/// Higher levels take longer, and save nothing on short values.
+/// The zstd compression level. Higher levels are slower and gain nothing on short values.
 const LEVEL: i32 = 1;
-/// The first bytes of each frame.
+/// The magic number at the start of every zstd frame.
 const MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
 thread_local! {
-    /// Created by the first compressed value that the thread reads. About 100 KiB.
+    /// This thread's decompression context, which takes about 100 KiB and is created on first use.
     static CONTEXT: Cell<Option<DCtx<'static>>> = const { Cell::new(None) };
 }
 
-/// A dictionary of at most `size` bytes. `None` if the samples do not suffice.
+/// Trains a dictionary of at most `size` bytes. Returns `None` if there is not enough sample data.
 pub fn train<'a>(samples: impl Iterator<Item = &'a [u8]>, size: usize) -> Option<Vec<u8>> {
     let samples: Vec<_> = samples.collect();
     let lengths: Vec<_> = samples.iter().map(|sample| sample.len()).collect();
@@ -35,14 +36,15 @@ impl Encoder {
     pub fn new(dictionary: &[u8]) -> Option<Encoder> {
         let mut context = CCtx::try_create()?;
         context.set_parameter(CParameter::CompressionLevel(LEVEL)).ok()?;
-        // The segment and the header of the record have these.
+        // Omit the dictionary ID and content size, because the segment and the record header
+        // already provide them.
         context.set_parameter(CParameter::DictIdFlag(false)).ok()?;
         context.set_parameter(CParameter::ContentSizeFlag(false)).ok()?;
         context.load_dictionary(dictionary).ok()?;
         Some(Encoder { context, frame: Vec::new() })
     }
 
-    /// The result may be longer than `value`.
+    /// Compresses `value`. The result may be longer than the input.
     pub fn compress(&mut self, value: &[u8]) -> Option<&[u8]> {
         self.frame.clear();
         self.frame.reserve(zstd_safe::compress_bound(value.len()));
@@ -59,9 +61,10 @@ impl Decoder {
         DDict::try_create(dictionary).map(Decoder)
     }
 
-    /// `None` unless the value has exactly `length` bytes.
+    /// Decompresses a value. Returns `None` unless the result is exactly `length` bytes long.
     pub fn decompress(&self, compressed: &[u8], length: usize) -> Option<Vec<u8>> {
-        // The copy also keeps zstd from a mapping, whose bytes turn to zeros if the device fails.
+        // Copying also keeps zstd from reading a memory mapping, whose contents turn into zeros if
+        // the device fails.
         let frame = [&MAGIC, compressed].concat();
         let mut context = CONTEXT.try_with(Cell::take).ok().flatten().unwrap_or_default();
         let mut value = Vec::with_capacity(length);

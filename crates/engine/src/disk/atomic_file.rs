@@ -1,4 +1,4 @@
-//! Small files that are read and replaced as a whole.
+//! Reads and atomically replaces small files.
 
 use std::io;
 use std::path::Path;
@@ -7,10 +7,10 @@ use super::{Access, Disk};
 use crate::error::{Error, Result};
 use crate::names::temporary;
 
-/// The content of a file. `None` if it does not exist.
+/// Reads a whole file, or returns `None` if it does not exist.
 ///
 /// # Errors
-/// [`Error::Io`].
+/// Returns [`Error::Io`] if the file cannot be opened or read.
 pub fn read_file(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>> {
     let file = match disk.open(path, Access::ReadOnly) {
         Ok(file) => file,
@@ -21,19 +21,19 @@ pub fn read_file(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>> {
     bytes.map(Some).map_err(|error| Error::io("read", path, error))
 }
 
-/// The state after a failed change.
+/// An error from updating a file, classified by the state that it left on disk.
 #[derive(Debug)]
 pub(crate) enum Failed {
-    /// Nothing has changed, as the change did not start. For example, the process had too many open
-    /// files.
+    /// The update never started and nothing has changed, for example because the process had too
+    /// many open files.
     Unchanged(Error),
     /// It is unknown whether the old or the new state is on disk.
     InDoubt(Error),
 }
 
 impl Failed {
-    /// The state after a failed step that leaves nothing behind. A full disk changes nothing. After
-    /// any other error, the whole device may be failing.
+    /// Classifies the failure of a step that has no partial effects. A full disk leaves the state
+    /// unchanged, whereas any other error may mean that the whole device is failing.
     pub fn unless_full(error: Error) -> Failed {
         match error {
             Error::DiskFull { .. } => Failed::Unchanged(error),
@@ -48,16 +48,17 @@ impl Failed {
     }
 }
 
-/// Replaces the content of `path` atomically: writes a temporary file, syncs and renames it, and
-/// syncs the directory. Durable on return.
+/// Atomically and durably replaces the contents of `path` by writing a temporary file, syncing and
+/// renaming it, and syncing the directory.
 ///
 /// # Errors
-/// [`Error::Io`]. It is then unknown whether the old or the new content is on disk.
+/// Returns [`Error::Io`] if a step fails, in which case either the old or the new contents may be
+/// on disk.
 pub fn replace_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<()> {
     try_to_replace(disk, path, bytes).map_err(Failed::error)
 }
 
-/// As [`replace_file`], but says what state a failure has left.
+/// Replaces a file like [`replace_file`], but also reports whether a failure may have changed it.
 pub(crate) fn try_to_replace(
     disk: &dyn Disk,
     path: &Path,
@@ -68,7 +69,7 @@ pub(crate) fn try_to_replace(
     let renamed = disk.rename(&temporary, path);
     renamed.map_err(|error| Failed::unless_full(Error::io("rename", &temporary, error)))?;
     let directory = path.parent().unwrap_or(Path::new(""));
-    // Even if this fails, the new name may be on disk.
+    // The rename may have reached the disk even if this sync fails.
     let synced = disk.sync_directory(directory);
     synced.map_err(|error| Failed::InDoubt(Error::io("sync", directory, error)))
 }

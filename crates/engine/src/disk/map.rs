@@ -1,4 +1,4 @@
-//! Memory-mapped files. A failing disk does not kill the process that reads them.
+//! Memory-mapped files that do not crash the process when the disk fails.
 //!
 //! ```text
 //!             slice(offset, length)            write(offset, bytes)
@@ -8,16 +8,18 @@
 //!             0                                          file's length        mapped length
 //! ```
 //!
-//! A mapping may be longer than its file, so that the file can grow without a new mapping. If a
-//! page cannot be loaded, the operating system sends the signal `SIGBUS`, which kills the process.
-//! That happens after the end of the file, after another program truncated it, and on media errors.
-//! [`fault`] handles the signal: it maps a page of zeros there and marks the mapping. The access
-//! then returns wrong data, but the mark shows that.
+//! A mapping may be longer than its file, so that the file can grow without being remapped.
+//!
+//! When a page cannot be loaded, the operating system raises `SIGBUS`, which normally kills the
+//! process. This happens on access beyond the end of the file, after another program truncates it,
+//! and on media errors. [`fault`] handles the signal by mapping a page of zeros at that address and
+//! flagging the mapping as faulted. The access then returns wrong data, so callers must check the
+//! flag afterward.
 //!
 //! # Invariants
-//! - The memory is registered with [`fault`] before its first use, until after its last use.
-//! - Once a page was replaced by zeros, [`Mapping::has_faulted`] is true forever.
-//! - A write that returned `Ok` went to pages of the file.
+//! - The memory is registered with [`fault`] from before its first use until after its last.
+//! - Once a page has been replaced with zeros, [`Mapping::has_faulted`] always returns true.
+//! - A write that returned `Ok` went to the file's pages, not to a replacement page.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -31,17 +33,19 @@ mod fault;
 
 use fault::{Protection, Registration};
 
-/// Pages checked for residence at once. The following pages are read ahead by then.
+/// Maximum number of pages whose residency is checked. Later pages are expected to have been read
+/// ahead by the time they are needed.
 const MAX_PAGES_ASKED: usize = 16;
 
-/// Bytes read ahead with one call. Linux truncates longer requests to the `read_ahead_kb` of the
-/// device, which is 128 by default.
+/// Number of bytes to read ahead per system call. Linux truncates larger requests to the device's
+/// `read_ahead_kb`, which defaults to 128.
 const READ_AHEAD: usize = 128 << 10;
 
 /// A file mapped into shared memory.
 #[derive(Debug)]
 pub(super) struct Mapping {
-    // Dropped in this order: the range must be unregistered before another mapping can reuse it.
+    // Field order matters for dropping: the range must be unregistered before it is unmapped and
+    // can be reused.
     registration: Registration,
     memory: MmapRaw,
     protection: Protection,
@@ -51,7 +55,7 @@ impl Mapping {
     /// Maps the first `length` bytes of `file` for random reads.
     ///
     /// # Errors
-    /// Errors of the operating system, or `OutOfMemory` if there are too many mappings.
+    /// Returns `OutOfMemory` if there are too many mappings, or any other operating system error.
     pub(super) fn read_only(file: &impl AsRawFd, length: usize) -> io::Result<Mapping> {
         let memory = MmapOptions::new().len(length).map_raw_read_only(file.as_raw_fd())?;
         // Read-ahead would load unrelated records. This is only advice, so errors are ignored.
@@ -84,16 +88,17 @@ impl Mapping {
     pub(super) fn slice(&self, offset: usize, length: usize) -> &[u8] {
         let start = self.at(offset, length).cast_const();
         // SAFETY: `at` checked that `start..start + length` is inside the mapping, which lives as
-        // long as `self`. Every page can be read: it belongs to the file, or has zeros from
-        // `fault`. By the contract above, the range is not written while it is borrowed.
+        // long as `self`. Every page is readable, because it is either backed by the file or
+        // replaced with zeros by `fault`. The `DiskFile` contract guarantees that the range is not
+        // written while it is borrowed.
         unsafe { slice::from_raw_parts(start, length) }
     }
 
-    /// Whether the pages of the range are in memory, as far as the operating system knows. They may
-    /// be evicted at any time.
+    /// Returns whether the pages of the range are in memory, as far as the operating system knows.
+    /// They may be evicted at any time.
     ///
     /// # Panics
-    /// If the range is not inside the mapping.
+    /// Panics if the range is not inside the mapping.
     #[cfg(target_os = "linux")]
     pub(super) fn is_resident(&self, offset: usize, length: usize) -> bool {
         let page = rustix::param::page_size();
@@ -111,7 +116,8 @@ impl Mapping {
         answer != 0 || resident[..asked].iter().all(|byte| byte & 1 == 1)
     }
 
-    /// Other systems do not provide this information.
+    /// Assumes that all pages are resident, because residency information is only available on
+    /// Linux.
     #[cfg(not(target_os = "linux"))]
     pub(super) fn is_resident(&self, _offset: usize, _length: usize) -> bool {
         true
@@ -133,19 +139,21 @@ impl Mapping {
     /// Writes `bytes` at `offset`.
     ///
     /// # Errors
-    /// If the mapping has faulted, now or earlier. The bytes may not have reached the file.
+    /// Fails if the mapping has ever faulted, in which case the bytes may not have reached the
+    /// file.
     ///
     /// # Panics
-    /// If the range is not inside the mapping, or the mapping is read-only.
+    /// Panics if the range is not inside the mapping, or if the mapping is read-only.
     pub(super) fn write(&self, offset: usize, bytes: &[u8]) -> io::Result<()> {
         assert_eq!(self.protection, Protection::ReadWrite, "the mapping is read-only");
         let target = self.at(offset, bytes.len());
-        // SAFETY: `at` checked that the target is inside the mapping, which is writable. `bytes` is
-        // a live slice. By the contract of `DiskFile`, the target is not read or written meanwhile.
+        // SAFETY: `at` checked that the target is inside the mapping, which is writable, and
+        // `bytes` is a valid slice. The `DiskFile` contract rules out concurrent access to the
+        // target.
         unsafe { ptr::copy(bytes.as_ptr(), target, bytes.len()) };
-        // The handler sets the mark before it maps the page of zeros. This fence orders the copy
-        // before the check of the mark. So a copy that went to such a page always sees the mark,
-        // even if another thread caused the fault.
+        // The signal handler sets the fault flag before it maps a page of zeros. This fence orders
+        // the copy before the flag check, so a copy that landed on such a page always sees the
+        // flag, even if another thread caused the fault.
         fence(Ordering::SeqCst);
         if self.has_faulted() {
             return Err(io::Error::other("the machine failed to map a page of the file"));
@@ -153,14 +161,14 @@ impl Mapping {
         Ok(())
     }
 
-    /// Whether a page was replaced by zeros.
+    /// Returns whether any page failed to load and was replaced with zeros.
     pub(super) fn has_faulted(&self) -> bool {
-        // Orders earlier reads of the caller before the check of the mark.
+        // Order the caller's earlier reads before the check of the fault flag.
         fence(Ordering::Acquire);
         self.registration.has_faulted()
     }
 
-    /// Passes written pages to the file system, if syncing the file does not include that.
+    /// Flushes dirty pages of the mapping, on systems where syncing the file does not do so.
     #[cfg(not(target_os = "linux"))]
     pub(super) fn flush(&self, length: usize) -> io::Result<()> {
         self.memory.flush_range(0, length)

@@ -1,7 +1,7 @@
-//! A disk in memory, for tests of programs that use a store.
+//! An in-memory disk for testing programs that use a store.
 //!
-//! It has no faults and no crashes, and its clocks are those of the operating system. `sim` simulates
-//! a disk that fails.
+//! It never fails or crashes, and it uses the operating system's clocks. See `sim` for a disk that
+//! simulates failures.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,8 @@ use crate::ids::UnixMillis;
 /// Free space that the disk reports, in bytes.
 const FREE_SPACE: u64 = 1 << 40;
 
-/// A disk in memory. Its files last as long as this value, so a store on it can be reopened.
+/// An in-memory disk. Its files live as long as this value, so a store on it can be closed and
+/// reopened.
 ///
 /// ```
 /// use std::sync::Arc;
@@ -52,7 +53,7 @@ impl Names {
 }
 
 impl MemoryDisk {
-    /// An empty disk.
+    /// Creates an empty disk.
     pub fn new() -> MemoryDisk {
         MemoryDisk::default()
     }
@@ -229,12 +230,13 @@ impl Disk for MemoryDisk {
 #[derive(Debug)]
 struct MemoryFile {
     content: Content,
-    /// `None` if the file was opened read-only.
+    /// The maximum file length in bytes, or `None` if the file was opened read-only.
     capacity: Option<u64>,
 }
 
 impl MemoryFile {
-    /// Passes the content to `change`, if it may have up to `length` bytes.
+    /// Applies `change` to the contents, after checking that the file is writable and that `length`
+    /// is within its capacity.
     fn change(
         &self,
         length: u64,

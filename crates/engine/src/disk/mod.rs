@@ -1,14 +1,15 @@
-//! The operating system as a small trait: files, directories, locks and clocks.
+//! A small abstraction over the operating system's files, directories, locks and clocks.
 //!
-//! The engine does all I/O through [`Disk`] and [`DiskFile`]. `os` implements them for the real
-//! system. It is the only module that uses `std::fs` or a clock. `memory` is for tests of programs
-//! that use a store. `sim` is for tests of the store itself: it knows which bytes were synced, loses
-//! the others in a crash, and fails on request.
+//! The engine performs all I/O through [`Disk`] and [`DiskFile`], which have three implementations.
+//! `os` uses the real system, and is the only module that touches `std::fs` or a clock. `memory` is
+//! for testing programs that use a store. `sim` is for testing the store itself: it tracks which
+//! bytes have been synced, loses the others in a crash, and injects failures.
 //!
-//! The engine assumes:
-//! - Bytes written to a file are read back until the process or the system crashes.
-//! - After [`DiskFile::sync`] returns, the content and length of the file survive a power failure.
-//! - After [`Disk::sync_directory`] returns, the names in that directory survive as well.
+//! The engine relies on the following model:
+//!
+//! - Written bytes can be read back until the process or the system crashes.
+//! - After [`DiskFile::sync`] returns, the contents and length of the file survive a power failure.
+//! - After [`Disk::sync_directory`] returns, the entries of that directory survive as well.
 //! - Everything else may be lost, kept or torn, in any combination and order.
 //! - [`Disk::rename`] is atomic: the name refers to either the old file or the new one.
 
@@ -41,69 +42,70 @@ pub use os::{DirectFile, OsDisk};
 /// How to open a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Only for reading. Writes fail.
+    /// Open an existing file for reading only. Writes fail.
     ReadOnly,
-    /// For reading and writing. The file may have up to `capacity` bytes.
+    /// Open an existing file for reading and writing. It may grow to `capacity` bytes.
     ReadWrite {
         /// Maximum length of the file in bytes.
         capacity: u64,
     },
-    /// As `ReadWrite`, but creates the file. It must not exist.
+    /// Create a file for reading and writing, and fail if it already exists.
     CreateNew {
         /// Maximum length of the file in bytes.
         capacity: u64,
     },
 }
 
-/// A range for [`Disk::read_directly`].
+/// A byte range of a file to read with [`Disk::read_directly`].
 #[derive(Clone, Copy, Debug)]
 pub struct DirectRead<'a> {
-    /// A file of the same disk.
+    /// The file to read, which must have been opened on the same disk.
     pub file: &'a dyn DiskFile,
     /// The start of the range in bytes.
     pub offset: u64,
-    /// Its length in bytes.
+    /// The length of the range in bytes.
     pub length: usize,
 }
 
-/// Files and clocks of a system.
+/// The file system and clocks that a store runs on.
 pub trait Disk: Send + Sync + Debug {
-    /// Opens a file. Refuses symbolic links, which could lead to another user's file. Only the
-    /// owner can read a new file.
+    /// Opens a file. Symbolic links are rejected, because they could point to another user's file.
+    /// New files are readable only by their owner.
     ///
     /// # Errors
-    /// `NotFound`; `AlreadyExists` for [`Access::CreateNew`]; other errors of the operating system.
+    /// Returns `NotFound` if the file is missing, `AlreadyExists` if it exists and `access` is
+    /// [`Access::CreateNew`], or any other operating system error.
     fn open(&self, path: &Path, access: Access) -> io::Result<Arc<dyn DiskFile>>;
-    /// Reads ranges of files from the device, all at the same time, and does not keep them in the
-    /// page cache. Returns the bytes of each, or `None` if the system cannot do that, and after an
-    /// error.
+    /// Reads several file ranges concurrently, bypassing the page cache. Each result is `None` if
+    /// the read failed or direct I/O is unsupported.
     fn read_directly(&self, reads: &[DirectRead<'_>]) -> Vec<Option<Vec<u8>>> {
         vec![None; reads.len()]
     }
-    /// Renames `from` to `to`, and replaces a file of that name. A directory can replace only an
-    /// empty one.
+    /// Renames `from` to `to`, replacing any existing file. A directory can only replace an empty
+    /// directory.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Creates a second name for a file. Fails with `CrossesDevices` if the names are on different
+    /// Creates a hard link to a file. Fails with `CrossesDevices` if the paths are on different
     /// file systems.
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Number of names of a file.
+    /// Returns the number of hard links to a file.
     fn links(&self, path: &Path) -> io::Result<u64>;
-    /// When a file was written last, by the wall clock. `None` if that is unknown.
+    /// Returns the wall-clock time at which a file was last modified, or `None` if it is unknown.
     fn modified(&self, _path: &Path) -> Option<UnixMillis> {
         None
     }
-    /// Whether `path` is a symbolic link.
+    /// Returns whether `path` is a symbolic link.
     ///
     /// # Errors
-    /// Errors of the operating system. A missing name is not an error.
+    /// Propagates operating system errors, except that a missing path is not an error.
     fn is_link(&self, _path: &Path) -> io::Result<bool> {
         Ok(false)
     }
     /// Creates a directory and its parents. Succeeds if it exists.
     fn create_directory(&self, path: &Path) -> io::Result<()>;
-    /// The id of the user who gets new files in a directory, if that is not the user of this process.
+    /// Returns the ID of the user who will own new files in a directory, if that differs from the
+    /// user running this process.
     fn other_owner(&self, _directory: &Path) -> Option<u32> {
         None
     }
@@ -111,46 +113,49 @@ pub trait Disk: Send + Sync + Debug {
     fn remove_directory(&self, _path: &Path) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// The absolute path, which stays valid if the process changes its working directory.
+    /// Makes `path` absolute, so that it stays valid if the working directory changes.
     fn absolute(&self, path: &Path) -> io::Result<PathBuf> {
         Ok(path.to_owned())
     }
-    /// The names in a directory, sorted. `NotFound` if the directory does not exist.
+    /// Returns the sorted names of a directory's entries. Fails with `NotFound` if the directory
+    /// does not exist.
     fn list(&self, path: &Path) -> io::Result<Vec<String>>;
-    /// Makes the names in a directory durable.
+    /// Syncs a directory, making changes to its entries durable.
     fn sync_directory(&self, path: &Path) -> io::Result<()>;
-    /// Locks a file, which is created if it is missing, and writes the id of this process to it.
+    /// Takes an exclusive lock on a file, creating it if necessary, and writes this process's ID to
+    /// it.
     ///
     /// # Errors
-    /// [`LockError::Held`] if another process or another open store holds it.
+    /// Returns [`LockError::Held`] if another process or another open store holds the lock.
     fn lock(&self, path: &Path) -> Result<Box<dyn DiskLock>, LockError>;
-    /// Takes a shared lock on the same file. Several readers can hold it, but not together with
-    /// [`lock`](Disk::lock). Creates and writes nothing. If the file is missing, as in a copy, the
-    /// directory is locked instead. That does not exclude a writer that starts later.
+    /// Takes a shared lock on a file without creating or writing anything. Several readers can hold
+    /// it, but it excludes [`lock`](Disk::lock). If the file is missing, as in a copy of a store,
+    /// its directory is locked instead, which does not exclude a writer that starts later.
     ///
     /// # Errors
-    /// [`LockError::Held`] if a writer has the lock.
+    /// Returns [`LockError::Held`] if a writer holds the lock.
     fn lock_shared(&self, path: &Path) -> Result<Box<dyn DiskLock>, LockError>;
-    /// Locks the directory of a file that does not exist, while a copy of a store is written there.
-    /// Excludes [`lock_shared`](Disk::lock_shared) and other callers of this method. Creates
-    /// nothing.
+    /// Locks the directory of a lock file that does not exist, while a copy of a store is written
+    /// there. This creates nothing, and excludes [`lock_shared`](Disk::lock_shared) and other
+    /// callers of this method.
     ///
     /// # Errors
-    /// [`LockError::Held`]; [`LockError::Io`], also if the system cannot lock directories.
+    /// Returns [`LockError::Held`] if the directory is already locked, and [`LockError::Io`] on
+    /// other failures, including on systems that cannot lock directories.
     fn lock_directory_of(&self, _path: &Path) -> Result<Box<dyn DiskLock>, LockError> {
         Err(LockError::Io(io::ErrorKind::Unsupported.into()))
     }
-    /// Free bytes on the file system of `path`.
+    /// Returns the number of free bytes on the file system that contains `path`.
     fn free_space(&self, path: &Path) -> io::Result<u64>;
-    /// The wall clock. It may jump.
+    /// Returns the wall-clock time, which may jump in either direction.
     fn wall_clock(&self) -> UnixMillis;
-    /// A clock that never goes back, with an arbitrary start.
+    /// Returns the time elapsed since an arbitrary starting point. It never decreases.
     fn monotonic(&self) -> Duration;
-    /// An unpredictable number, for ids and hash seeds.
+    /// Returns an unpredictable number, for use in IDs and hash seeds.
     fn random(&self) -> u64;
 }
 
-/// A lock that is held until this value is dropped or the process ends.
+/// A file lock that is held until this value is dropped or the process exits.
 pub trait DiskLock: Send + Sync + Debug {}
 
 /// Why a lock could not be taken.
@@ -160,74 +165,77 @@ pub enum LockError {
     /// Another process or handle has the lock. Contains the process id if it is known and belongs
     /// to a writer.
     Held(Option<u32>),
-    /// An error of the operating system.
+    /// The operating system reported an error.
     Io(io::Error),
 }
 
-/// One open file.
+/// An open file.
 ///
-/// Different bytes can be read and written at the same time. Bytes are never read while they are
+/// Disjoint ranges may be read and written concurrently, but a range must never be read while it is
 /// being written.
 pub trait DiskFile: Send + Sync + Debug {
-    /// Reads `length` bytes at `offset`. They are borrowed from a mapping if there is one.
+    /// Reads `length` bytes at `offset`, borrowing them from the memory mapping if there is one.
     ///
     /// Call [`has_faulted`](DiskFile::has_faulted) after using borrowed bytes. If it returns true,
-    /// they may have been replaced by zeros. [`read_copy`](DiskFile::read_copy) then returns the
-    /// real content.
+    /// they may have been replaced with zeros, and [`read_copy`](DiskFile::read_copy) must be used
+    /// to get the real contents.
     ///
     /// # Errors
-    /// `UnexpectedEof` after the end of the file; other errors of the operating system.
+    /// Returns `UnexpectedEof` if the range extends past the end of the file, or any other
+    /// operating system error.
     fn read(&self, offset: u64, length: usize) -> io::Result<Cow<'_, [u8]>>;
-    /// Reads the same bytes by a system call, without a mapping.
+    /// Reads `length` bytes at `offset` with a system call, bypassing the memory mapping.
     fn read_copy(&self, offset: u64, length: usize) -> io::Result<Vec<u8>>;
-    /// Opens the file for [`Disk::read_directly`]. `None` if it is no file of the operating system,
-    /// or if its file system has no direct reads.
+    /// Opens the file for [`Disk::read_directly`]. Returns `None` if it is not an operating system
+    /// file, or if its file system does not support direct I/O.
     fn direct(&self) -> Option<DirectFile> {
         None
     }
 
-    /// The same bytes, borrowed from the mapping until this value is dropped. `None` if there is no
-    /// mapping. Also works after a fault: then parts of them may be zeros.
+    /// Borrows a range from the memory mapping for as long as the file is open, or returns `None`
+    /// if it is not mapped. This succeeds even after a fault, in which case parts of the range may
+    /// read as zeros.
     fn lend(&self, _offset: u64, _length: usize) -> Option<&[u8]> {
         None
     }
-    /// The first `length` bytes, borrowed from the mapping. `None` if there is none, or after a
-    /// fault. Call [`has_faulted`](DiskFile::has_faulted) after using them, as for
-    /// [`read`](DiskFile::read).
+    /// Borrows the first `length` bytes from the memory mapping, or returns `None` if the file is
+    /// not mapped or has faulted. As with [`read`](DiskFile::read), call
+    /// [`has_faulted`](DiskFile::has_faulted) after using the bytes.
     fn mapped(&self, _length: usize) -> Option<&[u8]> {
         None
     }
-    /// Whether a page of the mapping could not be read since the file was opened.
+    /// Returns whether any page of the memory mapping has failed to load since the file was opened.
     fn has_faulted(&self) -> bool {
         false
     }
-    /// Whether the range can be read without waiting for the device, as far as the operating system
-    /// knows.
+    /// Returns whether the range can be read without waiting for the device, as far as the
+    /// operating system knows.
     fn is_resident(&self, _offset: u64, _length: usize) -> bool {
         true
     }
-    /// Starts reading the range into memory, without waiting. This is a hint: errors, and parts
-    /// after the end of the file, are ignored.
+    /// Starts reading the range into memory without waiting. This is only a hint, so errors and any
+    /// part beyond the end of the file are ignored.
     fn will_need(&self, _offset: u64, _length: usize) {}
-    /// Writes `bytes` at `offset`, below the allocated length. After an error, any part of them may
-    /// have been written.
+    /// Writes `bytes` at `offset`, which must be within the allocated length. A failed write may
+    /// have been applied partially.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Appends `bytes` at `offset`, the end of the written data. The file has only zeros from there
-    /// on, and only the caller writes there. So the implementation may prepare the space after
-    /// them.
+    /// Appends `bytes` at `offset`, which must be the end of the written data. The caller
+    /// guarantees that only zeros follow and that nobody else writes there, so the implementation
+    /// may prepare that space in advance.
     fn append_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.write_at(offset, bytes)
     }
-    /// Extends the file to `length` bytes. The new bytes are zeros with allocated disk space, so
-    /// later writes to them do not fail for lack of space. Never shrinks the file.
+    /// Extends the file with zeros to `length` bytes and allocates their disk space, so that later
+    /// writes cannot fail for lack of space. The file is never shrunk.
     ///
     /// # Errors
-    /// `StorageFull` if there is no space. The file is then unchanged.
+    /// Returns `StorageFull`, leaving the file unchanged, if there is not enough space.
     fn allocate(&self, length: u64) -> io::Result<()>;
     /// Truncates the file to `length` bytes and frees the space.
     fn truncate(&self, length: u64) -> io::Result<()>;
-    /// Length of the file in bytes.
+    /// Returns the length of the file in bytes.
     fn length(&self) -> u64;
-    /// Makes content and length durable. After an error, their state on disk is unknown.
+    /// Makes the file's contents and length durable. After an error, their state on disk is
+    /// unknown.
     fn sync(&self) -> io::Result<()>;
 }

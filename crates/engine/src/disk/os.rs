@@ -1,17 +1,18 @@
-//! The real disk: a Unix file system, and the clocks of the operating system.
+//! The production disk, backed by a Unix file system and the operating system's clocks.
 //!
-//! This is the only module that uses `std::fs` or a clock. Each file is mapped as a whole:
+//! This is the only module that uses `std::fs` or a clock. Each file is memory-mapped in its
+//! entirety:
 //!
-//! | opened as | descriptor | mapping | read | write |
+//! | opened as | descriptor | mapping covers | read | write |
 //! |---|---|---|---|---|
-//! | `ReadOnly` | closed once mapped | its length | borrowed | refused |
-//! | `ReadWrite`, `CreateNew` | kept | its capacity | borrowed | copied into the mapping |
-//! | any, where mapping fails or is empty | as above | none | copied | `pwrite` |
+//! | `ReadOnly` | closed once mapped | its length | borrowed | rejected |
+//! | `ReadWrite`, `CreateNew` | kept open | its capacity | borrowed | copied into the mapping |
+//! | either, if mapping fails or would be empty | as for its mode | nothing | copied | `pwrite` |
 //!
-//! So thousands of sealed segments need no file descriptors, and a short write needs no system
-//! call. The last row applies if the limit on mappings is reached, if the file system does not
-//! support them, and with [`OsDisk::without_mappings`]. Then access is slower, but otherwise the
-//! same.
+//! As a result, thousands of sealed segments need no file descriptors, and a small write needs no
+//! system call. The last row applies when the limit on mappings is reached, when the file system
+//! does not support them, and with [`OsDisk::without_mappings`]. It is slower but behaves
+//! identically.
 
 // The lint keeps the rest of the crate from calling the operating system directly.
 #![allow(clippy::disallowed_methods)]
@@ -53,21 +54,22 @@ pub struct OsDisk {
 }
 
 impl OsDisk {
-    /// Uses the operating system.
+    /// Creates a disk that accesses files through memory mappings where possible.
     pub fn new() -> OsDisk {
         OsDisk::default()
     }
 
-    /// Accesses all files by system calls. Without mappings, the process gets no handler for
-    /// `SIGBUS`. Reads are several times slower.
+    /// Creates a disk that accesses all files with system calls, so that no `SIGBUS` handler is
+    /// installed. Reads are several times slower.
     pub fn without_mappings() -> OsDisk {
         OsDisk { via: Via::SystemCalls, ..OsDisk::default() }
     }
 }
 
 impl OsDisk {
-    /// Syncs `parent`, as the process that created a directory in it may have been killed before it
-    /// did so. If `parent` cannot be read, an administrator created the directory some time ago.
+    /// Syncs `parent`, in case the process that created a directory in it was killed before doing
+    /// so. A permission error is ignored, because it means that an administrator created the
+    /// directory earlier.
     fn sync_parent(&self, parent: &Path) -> io::Result<()> {
         match self.sync_directory(parent) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
@@ -116,7 +118,7 @@ impl Disk for OsDisk {
         }
     }
 
-    /// The names of all created directories are durable on return.
+    /// Creates a directory and its parents, all of which are durable on return.
     fn create_directory(&self, path: &Path) -> io::Result<()> {
         if path.as_os_str().is_empty() {
             return Ok(());
@@ -127,7 +129,7 @@ impl Disk for OsDisk {
         }
         self.create_directory(parent)?;
         match fs::create_dir(path) {
-            // Another process was faster.
+            // Another process created the directory first.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
             result => {
                 result?;
@@ -137,14 +139,15 @@ impl Disk for OsDisk {
         self.sync_directory(parent)
     }
 
-    /// If the directory does not exist, it is created for the owner of the nearest parent.
+    /// Uses the owner of the nearest existing ancestor if the directory does not exist yet, because
+    /// that user will own it.
     fn other_owner(&self, directory: &Path) -> Option<u32> {
         if !rustix::process::geteuid().is_root() {
             return None;
         }
         let directory = std::path::absolute(directory).ok()?;
         let existing = directory.ancestors().find_map(|path| fs::metadata(path).ok());
-        // A file in the way has its own error.
+        // If a regular file is in the way, that is reported by a separate error.
         let directory = existing.filter(fs::Metadata::is_dir)?;
         Some(directory.uid()).filter(|user| *user != 0)
     }
@@ -153,7 +156,7 @@ impl Disk for OsDisk {
         fs::remove_dir(path)
     }
 
-    /// Skips names that are not UTF-8, as the engine never creates them.
+    /// Lists a directory, skipping names that are not UTF-8 because the engine never creates them.
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(path)? {
@@ -182,13 +185,14 @@ impl Disk for OsDisk {
             return Err(LockError::Io(io::Error::new(io::ErrorKind::AlreadyExists, error)));
         }
         give_to_owner(path);
-        // The process id is only for error messages. On a full disk there may be no space for it.
+        // The process ID is only used in error messages, so ignore a failure to write it, for
+        // example on a full disk.
         let _ = write_pid(&mut file);
         path.parent().into_iter().for_each(|store| self.directories.add_store(store));
         Ok(Box::new(OsLock { file }))
     }
 
-    /// Locking a file requires only permission to read it.
+    /// Takes a shared lock, which only requires read permission on the file.
     fn lock_shared(&self, path: &Path) -> Result<Box<dyn DiskLock>, LockError> {
         let opened = match own_file().read(true).open(path).map_err(name_link) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -222,14 +226,15 @@ impl Disk for OsDisk {
         SystemTime::now().into()
     }
 
-    /// On Linux it also advances while the system is suspended.
+    /// Returns the monotonic time. On Linux, it keeps advancing while the system is suspended.
     fn monotonic(&self) -> Duration {
         monotonic()
     }
 
-    /// The standard library seeds its hasher from the system's random source, on all platforms and
-    /// without a dependency. SipHash of distinct inputs with a secret key is indistinguishable from
-    /// random numbers. The process id makes the numbers of a forked child differ from its parent's.
+    /// Derives a random number from the standard library's hasher, which is seeded by the operating
+    /// system on all platforms and needs no dependency. SipHash of distinct inputs under a secret
+    /// key is indistinguishable from random. Including the process ID keeps a forked child from
+    /// repeating its parent's numbers.
     fn random(&self) -> u64 {
         RandomState::new().hash_one((process::id(), monotonic()))
     }
@@ -260,20 +265,20 @@ struct OsLock {
 impl DiskLock for OsLock {}
 
 impl Drop for OsLock {
-    /// Closing the file is not enough: a child process that is just starting may have a copy of the
-    /// descriptor.
+    /// Unlocks explicitly, because closing the file is not enough if a child process that is being
+    /// spawned holds a copy of the descriptor.
     fn drop(&mut self) {
         let _ = self.file.unlock();
     }
 }
 
-/// Options for opening files of the store. Symbolic links are not followed, named pipes do not
-/// block, and only the owner can read new files.
+/// Returns the options for opening store files: symbolic links are not followed, named pipes do not
+/// block, and new files are readable only by their owner.
 fn own_file() -> fs::OpenOptions {
     own_file_with(0)
 }
 
-/// As [`own_file`], with further flags of `open(2)`.
+/// Returns the options of [`own_file`] with additional `open(2)` flags.
 fn own_file_with(more: i32) -> fs::OpenOptions {
     let mut options = File::options();
     let flags = rustix::fs::OFlags::NOFOLLOW | rustix::fs::OFlags::NONBLOCK;
@@ -281,8 +286,8 @@ fn own_file_with(more: i32) -> fs::OpenOptions {
     options
 }
 
-/// Gives a new file to the owner of its directory if this process runs as root. Otherwise a command
-/// that an administrator runs would make the store inaccessible to the service. Errors are ignored.
+/// When running as root, transfers a new file to the owner of its directory, ignoring errors.
+/// Otherwise, a command run by an administrator would make the store inaccessible to the service.
 fn give_to_owner(path: &Path) {
     if !rustix::process::geteuid().is_root() {
         return;
@@ -293,7 +298,7 @@ fn give_to_owner(path: &Path) {
     }
 }
 
-/// Replaces `ELOOP`, the error for a symbolic link, by an error that explains it.
+/// Replaces `ELOOP`, which results from opening a symbolic link, with a more descriptive error.
 fn name_link(error: io::Error) -> io::Error {
     match error.raw_os_error() {
         Some(code) if code == rustix::io::Errno::LOOP.raw_os_error() => {
@@ -303,14 +308,15 @@ fn name_link(error: io::Error) -> io::Error {
     }
 }
 
-/// Whether the file can be a lock file: it is empty, or starts with a process id.
+/// Returns whether the file looks like a lock file, meaning that it is empty or starts with a
+/// process ID.
 fn is_lock(file: &mut File) -> bool {
     let is_empty = file.metadata().is_ok_and(|metadata| metadata.len() == 0);
     is_empty || read_pid(file).is_some()
 }
 
-/// The id of the process that holds the lock, if it is a writer. Readers leave the id of an earlier
-/// writer in the file.
+/// Returns the process ID of the lock holder if it is a writer. When readers hold the lock, the ID
+/// in the file is left over from an earlier writer.
 fn writer(file: &mut File) -> Option<u32> {
     if file.try_lock_shared().is_ok() {
         let _ = file.unlock();

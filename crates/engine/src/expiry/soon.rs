@@ -1,12 +1,14 @@
-//! The keys that expire within half a minute, by deadline, so that they can be removed in time.
+//! A queue of the keys that expire within about half a minute, ordered by deadline so that they can
+//! be removed promptly.
 //!
 //! ```text
 //!  a write with a near deadline ─┐
 //!  the sweep, as it passes by ───┴─▶ ticks of 64 ms: [key key] [ ] [key] … ─▶ due ─▶ removed
 //! ```
 //!
-//! A table of hints, with 16 bytes a key. The sweep finds the keys that it lacks. A key that got
-//! another deadline meanwhile stays, as its record is checked before it is removed.
+//! The queue takes 16 bytes per key and only holds hints. Keys that it misses are found by the
+//! sweep. A key whose deadline has since been changed is not removed by mistake, because its record
+//! is checked first.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,20 +17,21 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use crate::ids::{KeyspaceNumber, Location, UnixMillis};
 use crate::index::{TableNumber, Tag};
 
-/// How far ahead deadlines are noted, in milliseconds. A pass over all tables of the default keyspace
-/// takes less.
+/// How far ahead deadlines are tracked, in milliseconds. This is longer than a full sweep of the
+/// default keyspace takes.
 const HORIZON: u64 = 32_000;
-/// Milliseconds of a tick.
+/// Granularity with which deadlines are grouped, in milliseconds.
 const TICK: u64 = 64;
-/// Maximum number of keys in the table.
+/// Maximum number of keys in the expiry queue.
 const MAX_KEYS: u64 = 1 << 20;
 
-/// What finds a key in the index of its keyspace again.
+/// A compact reference by which an expiring key can be found in its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpiringKey {
-    /// By its hash. Another key may have the same one.
+    /// A key in a hashed keyspace, identified by its hash, which other keys may share.
     Hashed { keyspace: KeyspaceNumber, table: TableNumber, tag: Tag },
-    /// By its record. Once compaction has moved it, only the sweep finds the key.
+    /// A key in an ordered keyspace, identified by its record. If compaction moves the record, only
+    /// the sweep can find the key.
     Ordered { keyspace: KeyspaceNumber, location: Location },
 }
 
@@ -36,17 +39,17 @@ pub enum ExpiringKey {
 #[cfg(feature = "server")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Removal {
-    /// Within about 100 ms.
+    /// Expired keys are removed within about 100 ms.
     Running,
-    /// They count as keys until the removal is resumed.
+    /// Expired keys stay in the index, and are still counted, until removal is resumed.
     Paused,
 }
 
 #[derive(Debug, Default)]
 pub struct ExpiringSoon {
     max_keys: usize,
-    /// Keys with a later deadline are not noted. Stays 0 without background threads, as nothing
-    /// would take the keys out.
+    /// The latest deadline that is currently tracked. It stays 0 without background threads,
+    /// because nothing would drain the queue.
     noted_until: AtomicU64,
     is_paused: AtomicBool,
     keys: Mutex<Keys>,
@@ -59,7 +62,7 @@ struct Keys {
 }
 
 impl ExpiringSoon {
-    /// A table of at most `bytes`.
+    /// Creates a queue that uses at most `bytes` of memory.
     pub fn within(bytes: u64) -> ExpiringSoon {
         let max_keys = (bytes / size_of::<ExpiringKey>() as u64).min(MAX_KEYS) as usize;
         ExpiringSoon { max_keys, ..ExpiringSoon::default() }
@@ -74,13 +77,13 @@ impl ExpiringSoon {
         self.is_paused.load(Ordering::Relaxed)
     }
 
-    /// Whether keys with this deadline are noted.
+    /// Returns whether `deadline` is near enough to be tracked.
     #[inline]
     pub fn is_near(&self, deadline: UnixMillis) -> bool {
         deadline.0 <= self.noted_until.load(Ordering::Relaxed)
     }
 
-    /// Notes a key if its deadline is near and there is room.
+    /// Queues a key for removal if its deadline is near and the queue is not full.
     pub fn note(&self, deadline: UnixMillis, key: ExpiringKey) {
         if !self.is_near(deadline) {
             return;
@@ -92,10 +95,10 @@ impl ExpiringSoon {
         }
     }
 
-    /// Takes at most `most` keys whose deadlines have passed.
+    /// Removes and returns up to `most` keys whose deadlines have passed.
     pub fn take_due(&self, now: UnixMillis, most: usize) -> Vec<ExpiringKey> {
         self.noted_until.store(now.0 + HORIZON, Ordering::Relaxed);
-        // One tick later than necessary: a write is noted before it is applied.
+        // Wait one extra tick, because a key is queued before its write is applied to the index.
         let first_later = (now.0 / TICK).saturating_sub(1);
         let mut due = Vec::new();
         let mut keys = self.keys();
@@ -116,7 +119,7 @@ impl ExpiringSoon {
     }
 
     fn keys(&self) -> MutexGuard<'_, Keys> {
-        // A panic can only lose hints.
+        // Ignore lock poisoning, because a panic can only lose hints.
         self.keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

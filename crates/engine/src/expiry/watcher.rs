@@ -6,16 +6,18 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use crate::ids::UnixMillis;
 
-/// Learns of deadlines from writes and from the sweep. It must not call the store.
+/// Receives the deadlines that writes set and that the expiry sweep finds. Implementations must not
+/// call back into the store.
 pub trait DeadlineWatcher: Debug + Send + Sync {
-    /// A key has this deadline, or is about to get it.
+    /// Called when `key` has, or is about to be given, this deadline.
     fn found(&self, key: &[u8], deadline: UnixMillis);
 
-    /// The sweep has made a whole pass since the previous call, or since this watcher was set.
+    /// Called when the sweep has completed a full pass since the previous call, or since this
+    /// watcher was installed.
     fn swept(&self);
 }
 
-/// The watcher of a store's deadlines, if it has one.
+/// Forwards deadlines to the store's `DeadlineWatcher`, if one is installed.
 #[derive(Debug, Default)]
 pub struct Watching {
     is_on: AtomicBool,
@@ -28,7 +30,7 @@ struct State {
     period: Period,
 }
 
-/// The time between two calls of [`DeadlineWatcher::swept`].
+/// Identifies the interval between two calls to [`DeadlineWatcher::swept`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Period(u64);
 
@@ -54,7 +56,8 @@ impl Watching {
         self.state.read().unwrap_or_else(PoisonError::into_inner).period
     }
 
-    /// Reports the end of a pass, unless it began in an earlier period.
+    /// Notifies the watcher that a sweep pass has finished, unless the pass began in an earlier
+    /// period.
     pub fn end_pass(&self, began_in: Period) {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         if state.period == began_in {

@@ -1,7 +1,7 @@
-//! The buckets of one table, with a fixed size.
+//! A fixed-size array of buckets with linear probing.
 //!
-//! A search starts at the home bucket of the tag. It continues from bucket to bucket, and from the
-//! last to the first, until it reaches one that never was full:
+//! A search starts at the tag's home bucket and moves forward, wrapping around at the end, until it
+//! reaches a bucket that has never been full:
 //!
 //! ```text
 //!              tag 0x80… of 4 buckets: home 2       e an entry
@@ -13,11 +13,11 @@
 //! ```
 //!
 //! # Invariants
-//! * An entry is in the home bucket of its tag, or in a later one if all buckets from the home up
-//!   to it were full. The rules of [`bucket`](super::bucket) preserve this.
-//! * An entry never moves within an array. So a reader that reads the slots one by one finds every
-//!   entry that exists throughout.
-//! * An array is never written after it was replaced.
+//! - An entry is in its tag's home bucket, or in a later one if all buckets in between have been
+//!   full. The rules in [`bucket`](super::bucket) preserve this.
+//! - An entry never moves within an array, so a reader that loads the slots one at a time finds
+//!   every entry that exists for the duration of its search.
+//! - An array is never modified after it has been replaced.
 
 use super::bucket::{Bucket, SLOTS, Vacancy};
 use super::entry::Entry;
@@ -27,11 +27,10 @@ use super::marks::Marks;
 use crate::ids::Location;
 use crate::reclaim::{Guard, Published};
 
-/// A number of buckets, at least one, and their entries. Only the writer calls methods that change
-/// it.
+/// A non-empty, fixed-size array of hash buckets. Only the writer may call methods that modify it.
 pub struct Array {
     pub(super) lines: Lines,
-    /// `None` until a mark is set.
+    /// The per-entry marks, which are allocated when the first one is set.
     pub(super) marks: Published<Marks>,
 }
 
@@ -42,7 +41,7 @@ pub struct Place<'a> {
 }
 
 impl Array {
-    /// An empty array with `buckets` buckets.
+    /// Creates an empty array with the given number of buckets.
     pub fn new(buckets: usize) -> Array {
         assert!(buckets > 0, "a search needs a bucket to start at");
         Array { lines: Lines::new(buckets), marks: Published::empty() }
@@ -57,10 +56,11 @@ impl Array {
         size_of_val(self) + self.lines.bytes() + self.marks(guard).map_or(0, Marks::bytes)
     }
 
-    /// Calls `confirm` for the locations of entries with `tag`. Returns the one that it accepts.
+    /// Calls `confirm` for the location of each entry with `tag`, and returns the first that it
+    /// accepts.
     ///
     /// # Errors
-    /// The first error of `confirm`, unless it accepts another location.
+    /// Returns the first error from `confirm` if no location is accepted.
     #[inline]
     pub fn find<E>(
         &self,
@@ -92,7 +92,7 @@ impl Array {
         }
     }
 
-    /// The slot of exactly this entry.
+    /// Returns the slot that holds `entry`, matching both its tag and its location.
     #[inline]
     pub fn locate(&self, entry: Entry) -> Option<Place<'_>> {
         for bucket in self.search(entry.tag()) {
@@ -107,8 +107,8 @@ impl Array {
         None
     }
 
-    /// Puts a new entry into the first vacant slot of its search. Returns the previous state of the
-    /// slot.
+    /// Inserts an entry into the first vacant slot of its probe sequence. Returns the previous
+    /// state of that slot.
     #[inline]
     pub fn insert(&self, entry: Entry) -> Vacancy {
         for bucket in self.search(entry.tag()) {
@@ -120,11 +120,12 @@ impl Array {
         unreachable!("an array is replaced by a larger one before it is full")
     }
 
-    /// Inserts new entries that are nearly sorted by tag. Returns their number. Nothing may have
-    /// been removed from the array before.
+    /// Bulk-inserts entries that are approximately sorted by tag, and returns their count. No entry
+    /// may ever have been removed from the array.
     ///
-    /// A sorted entry belongs directly after the previous one, or in its home bucket if that comes
-    /// later. So this passes over the array once. Entries out of order are inserted one by one.
+    /// An entry that is in order belongs directly after the previous one, or in its home bucket if
+    /// that comes later, so one pass over the array suffices. Out-of-order entries are inserted
+    /// individually.
     pub fn fill(&self, entries: impl Iterator<Item = Entry>) -> usize {
         let all = self.lines.as_slice();
         let slots = all.len() * SLOTS;
@@ -151,7 +152,8 @@ impl Array {
         count
     }
 
-    /// All entries, nearly sorted by tag. Entries that wrapped around the end come first.
+    /// Iterates over all entries in approximate tag order. Entries that wrapped around the end of
+    /// the array come first.
     pub fn entries(&self) -> impl Iterator<Item = Entry> {
         self.lines.as_slice().iter().flat_map(|slots| {
             let view = Bucket::new(slots).look();
@@ -180,7 +182,7 @@ impl Array {
 }
 
 impl Place<'_> {
-    /// Replaces the entry by one with the same tag.
+    /// Replaces the slot's entry with another that has the same tag.
     pub fn put(&self, entry: Entry) {
         self.bucket.put(self.slot, entry);
     }

@@ -1,4 +1,4 @@
-//! A bucket: the slots of one cache line.
+//! A hash bucket, whose slots occupy one cache line.
 //!
 //! ```text
 //!          insert                   remove, the bucket was ever full
@@ -9,22 +9,22 @@
 //! ```
 //!
 //! # Invariants
-//! * A slot is 0 (EMPTY), 1 (DELETED) or the bits of an [`Entry`].
-//! * An entry goes into the first vacant slot. So the last slot is EMPTY until the bucket is full
-//!   for the first time, and never again. It shows whether the bucket ever was full.
-//! * A bucket that ever was full has no EMPTY slot. A search continues after such a bucket and ends
-//!   at any other.
+//! - A slot holds 0 (EMPTY), 1 (DELETED) or the bits of an [`Entry`].
+//! - An entry goes into the first vacant slot, so the last slot is EMPTY until the bucket first
+//!   fills up, and never again. It therefore records whether the bucket has ever been full.
+//! - A bucket that has ever been full has no EMPTY slot. A search continues past such a bucket, and
+//!   stops at any other.
 
 use super::entry::Entry;
 use super::hash::Tag;
 use super::sync::{AtomicU64, Ordering, fence};
 use crate::ids::Location;
 
-/// Slots in a bucket. The model checker uses two, because it would not finish with eight.
+/// Number of slots per bucket. Model checking uses two, because it would not finish with eight.
 pub const SLOTS: usize = if cfg!(loom) { 2 } else { 8 };
-/// A slot that is empty and that ends a search.
+/// Marks an empty slot, which terminates a search.
 pub const EMPTY: u64 = 0;
-/// A slot whose entry was removed. Searches continue after it.
+/// Marks a slot whose entry was removed. Searches continue past it.
 const DELETED: u64 = 1;
 
 const LAST: usize = SLOTS - 1;
@@ -46,8 +46,8 @@ impl<'a> Bucket<'a> {
         Bucket(slots)
     }
 
-    /// Copies the slots. They may be from different moments, but none is older than what the caller
-    /// has already seen.
+    /// Loads a copy of the slots. The copy is not atomic, but no slot is older than what the caller
+    /// has already observed.
     #[inline]
     pub fn look(self) -> View {
         let view = View(std::array::from_fn(|at| self.0[at].load(Ordering::Relaxed)));
@@ -56,13 +56,14 @@ impl<'a> Bucket<'a> {
         view
     }
 
-    /// Whether slot `at` is EMPTY. Only for the writer, as the load is not ordered.
+    /// Returns whether slot `at` is EMPTY. Only the writer may rely on the result, because the load
+    /// is relaxed.
     #[inline]
     pub fn is_empty(self, at: usize) -> bool {
         self.0[at].load(Ordering::Relaxed) == EMPTY
     }
 
-    /// Writes `entry` to slot `at`, which has another entry or is the first vacant one.
+    /// Writes `entry` to slot `at`, which must either be occupied or be the first vacant slot.
     #[inline]
     pub fn put(self, at: usize, entry: Entry) {
         self.0[at].store(entry.to_bits(), Ordering::Release);
@@ -78,7 +79,8 @@ impl<'a> Bucket<'a> {
         left
     }
 
-    /// Number of buckets from `first`, an earlier one of the same array, to this one.
+    /// Returns the distance in buckets from `first`, which must be an earlier bucket of the same
+    /// array.
     #[inline]
     pub fn distance_from(self, first: Bucket<'_>) -> usize {
         (self.0.as_ptr().addr() - first.0.as_ptr().addr()) / size_of_val(self.0)
@@ -94,7 +96,7 @@ impl<'a> Bucket<'a> {
         count(DELETED)
     }
 
-    /// Whether both are the same bucket in memory.
+    /// Returns whether both values refer to the same bucket in memory.
     #[cfg(test)]
     pub fn is_same(self, other: Bucket<'_>) -> bool {
         std::ptr::eq(self.0, other.0)
@@ -104,13 +106,13 @@ impl<'a> Bucket<'a> {
 pub struct View([u64; SLOTS]);
 
 impl View {
-    /// The entries with `tag`.
+    /// Iterates over the entries whose tag is `tag`.
     #[inline]
     pub fn matches(&self, tag: Tag) -> Matches<'_> {
         Matches { view: self, left: self.mask_of(tag) }
     }
 
-    /// The slots of the entries with `tag`.
+    /// Iterates over the indexes of the slots whose tag is `tag`.
     #[inline]
     pub fn slots_with(&self, tag: Tag) -> impl Iterator<Item = usize> + use<> {
         let mask = self.mask_of(tag);
@@ -120,7 +122,8 @@ impl View {
     #[inline]
     fn mask_of(&self, tag: Tag) -> u32 {
         let wanted = tag.bits() << Location::BITS;
-        // XOR removes the tag. The rest is a valid location only if the tag matched.
+        // The XOR clears the tag bits if they match, so the result is a valid location only for a
+        // matching entry.
         self.mask(|bits| (bits ^ wanted).wrapping_sub(2) < (1 << Location::BITS) - 2)
     }
 
@@ -136,7 +139,7 @@ impl View {
         Some((at, vacancy))
     }
 
-    /// Whether a search continues after this bucket.
+    /// Returns whether the bucket has ever been full, in which case a search must continue past it.
     #[inline]
     pub fn was_full(&self) -> bool {
         self.0[LAST] != EMPTY
@@ -147,8 +150,8 @@ impl View {
         Entry::from_bits(self.0[at])
     }
 
-    /// A bit for each slot that `passes` accepts. Tests all slots, because unpredictable branches
-    /// would cost more.
+    /// Returns a bitmask of the slots that satisfy `passes`. All slots are tested, because that is
+    /// cheaper than an unpredictable branch.
     #[inline]
     fn mask(&self, passes: impl Fn(u64) -> bool) -> u32 {
         self.0.iter().enumerate().fold(0, |mask, (at, bits)| mask | u32::from(passes(*bits)) << at)

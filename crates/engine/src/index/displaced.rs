@@ -1,4 +1,8 @@
-//! Entries that a blind write has replaced without reading their records.
+//! Index entries that a blind write has replaced without reading their records.
+//!
+//! A matching tag almost always means a matching key, but only the record can prove it. To avoid
+//! that disk read, a write may take over the slot and set the old entry aside as *displaced*. The
+//! record is verified later, and its entry is restored if it turns out to belong to another key.
 //!
 //! ```text
 //!             table                 displaced
@@ -9,13 +13,15 @@
 //! ```
 //!
 //! # Invariants
-//! * A displaced record is the newest one of its key, unless that is the key that displaced it. So a
-//!   search for any other key must look here, and a search for that key must not.
-//! * A displaced entry never changes. A writer restores it before it changes its key.
-//! * An entry is added to its new place before it leaves the old one, both under the writer's lock.
-//! * [`Index::len`] and [`Index::entries`] omit displaced entries.
-//! * Nothing is displaced during a snapshot or a [`Pause`]. A restoration changes no key, so
-//!   snapshots get no note of it.
+//! - A displaced record is the newest one for its key, unless that is the key that displaced it. A
+//!   lookup of any other key must therefore consider the entry, and a lookup of the displacing key
+//!   must not.
+//! - A displaced entry is never modified. A writer restores it before changing its key.
+//! - An entry that moves between a table and the displaced list is added to one before it is
+//!   removed from the other, both under the writer lock.
+//! - [`Index::len`] and [`Index::entries`] omit displaced entries.
+//! - Nothing is displaced while a snapshot or a [`Pause`] exists. Restoring an entry changes no
+//!   key, so it is not recorded in the snapshot history.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,38 +31,38 @@ use super::{Entry, Index, IndexWriter, KeyHash, TableNumber, Tag};
 use crate::ids::Location;
 use crate::reclaim::Guard;
 
-/// An entry whose record was not read.
+/// An index entry that a write replaced without checking that it belongs to the same key.
 #[derive(Clone, Debug)]
 pub struct Displaced {
     pub entry: Entry,
-    /// The key that was written.
+    /// The key whose write displaced the entry.
     pub by: Box<[u8]>,
 }
 
 impl Displaced {
-    /// Approximate memory in bytes of an entry that `key` displaces.
+    /// Estimates the memory in bytes needed to track an entry displaced by `key`.
     pub fn bytes(key: &[u8]) -> u64 {
         56 + key.len() as u64
     }
 }
 
-/// The displaced entries of a table, by their bits, with the keys that displaced them.
+/// Maps the bits of each displaced entry in a table to the key that displaced it.
 type List = BTreeMap<u64, Box<[u8]>>;
 
 /// The displaced entries of an index.
 #[derive(Default)]
 pub(super) struct DisplacedEntries {
-    /// Created when the first entry is displaced.
+    /// The per-table lists, which are allocated when the first entry is displaced.
     lists: OnceLock<Lists>,
     count: AtomicU64,
-    /// Number of entries that were ever restored.
+    /// Total number of displaced entries that have been moved back into their tables.
     restored: AtomicU64,
     pauses: AtomicU64,
 }
 
 struct Lists {
     by_table: Box<[Mutex<List>]>,
-    /// Memory in bytes of the displaced entries of all indexes of the store.
+    /// Bytes of memory used by displaced entries across all indexes of the store.
     bytes: Arc<AtomicU64>,
 }
 
@@ -65,7 +71,8 @@ impl DisplacedEntries {
         Some(self.lists.get()?.by_table[position].lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Counts an entry that has left its list.
+    /// Updates the count and memory usage after an entry displaced by `key` has been removed from
+    /// its list.
     fn subtract(&self, key: &[u8]) {
         self.count.fetch_sub(1, Ordering::SeqCst);
         if let Some(lists) = self.lists.get() {
@@ -97,7 +104,7 @@ fn with_tag(list: &List, tag: Tag) -> impl Iterator<Item = (Entry, &[u8])> {
     entries.take_while(move |(entry, _)| entry.tag() == tag)
 }
 
-/// Nothing is displaced in an index while this exists.
+/// A guard that prevents entries of an index from being displaced.
 #[must_use]
 pub struct Pause<'a>(&'a AtomicU64);
 
@@ -109,7 +116,8 @@ impl Drop for Pause<'_> {
 
 /// Reads that include displaced entries.
 impl Index {
-    /// As [`find`](Index::find), but also finds `key` if another key has displaced its entry.
+    /// Searches like [`find`](Index::find), but also finds `key` if another key has displaced its
+    /// entry.
     #[inline(always)]
     pub fn find_key<E>(
         &self,
@@ -128,7 +136,8 @@ impl Index {
             if let Ok(Some(_)) = displaced {
                 return displaced;
             }
-            // Otherwise the entry may have moved to the table between the two searches.
+            // Retry if any entry was restored concurrently, because it may have moved to the table
+            // between the two searches.
             if self.restored() == restored {
                 return found.and(displaced);
             }
@@ -157,14 +166,14 @@ impl Index {
         found
     }
 
-    /// The locations with the tag of `hash` that other keys than `key` have displaced.
+    /// Returns the locations with the tag of `hash` that were displaced by keys other than `key`.
     fn displaced_by_others(&self, hash: KeyHash, key: &[u8]) -> Vec<Location> {
         let list = self.displaced.list(self.position(hash.table()));
         let entries = list.iter().flat_map(|list| with_tag(list, hash.tag()));
         entries.filter(|(_, by)| *by != key).map(|(entry, _)| entry.location()).collect()
     }
 
-    /// Whether the record of `key` at `location` is its newest one. Reads no record.
+    /// Returns whether `location` holds the newest record of `key`, without reading any record.
     #[inline]
     pub fn contains_key(
         &self,
@@ -180,7 +189,8 @@ impl Index {
                     == Ok(Some(location))
     }
 
-    /// The next table that has entries now, displaced or not. In a small store, nearly all are empty.
+    /// Returns the next table that contains regular or displaced entries. In a small store, this
+    /// skips nearly all tables.
     pub fn used_table_after(&self, table: TableNumber) -> Option<TableNumber> {
         let counts = self.counts();
         let has_displaced =
@@ -190,8 +200,8 @@ impl Index {
         TableNumber::new(position << self.shared_bits)
     }
 
-    /// As [`entries`](Index::entries), followed by the displaced entries of the same moment. These
-    /// are also returned separately, sorted by tag.
+    /// Atomically copies a table's [`entries`](Index::entries), followed by its displaced entries.
+    /// The displaced entries are also returned separately, sorted by tag.
     pub fn entries_with_displaced(&self, table: TableNumber) -> (Vec<Entry>, Vec<Displaced>) {
         let counts = self.counts();
         let mut entries = self.entries_under(&counts, table);
@@ -203,8 +213,9 @@ impl Index {
         (entries, displaced)
     }
 
-    /// As [`entries_with_displaced`](Index::entries_with_displaced), for
-    /// [`locations`](Index::locations).
+    /// Returns the [`locations`](Index::locations) for a tag, including displaced ones. As in
+    /// [`entries_with_displaced`](Index::entries_with_displaced), the displaced entries are also
+    /// returned separately.
     pub fn locations_with_displaced(
         &self,
         guard: &Guard,
@@ -226,31 +237,34 @@ impl Index {
         (locations, displaced)
     }
 
-    /// Number of keys. `None` if it depends on displaced entries.
+    /// Returns the number of keys, or `None` if it cannot be known without verifying displaced
+    /// entries.
     pub fn exact_len(&self) -> Option<u64> {
         let restored = self.restored();
         let len = self.len();
         self.was_complete_since(restored).then_some(len)
     }
 
-    /// Number of displaced entries that were ever restored.
+    /// Returns the total number of displaced entries that have been restored.
     #[inline]
     pub fn restored(&self) -> u64 {
         self.displaced.restored.load(Ordering::SeqCst)
     }
 
-    /// Whether the tables had all keys since [`restored`](Index::restored) returned this number.
+    /// Returns whether the tables have contained every key since [`restored`](Index::restored)
+    /// returned the given count.
     #[inline]
     fn was_complete_since(&self, restored: u64) -> bool {
-        // In this order: a restoration is counted before its entry leaves the count.
+        // The order of these loads matters, because restoring an entry increments the restore
+        // counter before it decrements `count`.
         self.displaced.count.load(Ordering::SeqCst) == 0 && self.restored() == restored
     }
 }
 
-/// Displacing and verifying.
+/// Methods for displacing entries and verifying them later.
 impl Index {
-    /// The location that a write of `key` may displace: the only one that a search would read. This
-    /// is a hint, unless the caller holds the writer's lock.
+    /// Returns the location that a write of `key` may displace, which must be the only candidate
+    /// that a lookup would read. The result is only a hint unless the caller holds the writer lock.
     pub fn displaceable(&self, guard: &Guard, hash: KeyHash, key: &[u8]) -> Option<Location> {
         if self.history.is_used() || self.displaced.pauses.load(Ordering::SeqCst) > 0 {
             return None;
@@ -261,13 +275,14 @@ impl Index {
         first.filter(|_| !has_two && self.displaced_by_others(hash, key).is_empty())
     }
 
-    /// Stops displacing. A writer that is at work may still displace entries.
+    /// Prevents displacement until the guard is dropped. A writer that is already active may still
+    /// displace entries.
     pub fn pause(&self) -> Pause<'_> {
         self.displaced.pauses.fetch_add(1, Ordering::SeqCst);
         Pause(&self.displaced.pauses)
     }
 
-    /// Waits for the current writer. Then passes each displaced entry to `show`.
+    /// Waits for the current writer, and then calls `show` for each displaced entry.
     pub fn each_displaced(&self, mut show: impl FnMut(TableNumber, Entry)) {
         drop(self.counts());
         if self.displaced.count.load(Ordering::SeqCst) == 0 {
@@ -279,13 +294,14 @@ impl Index {
         }
     }
 
-    /// The entry with the key that displaced it. `None` if it is not displaced.
+    /// Returns `entry` together with the key that displaced it, or `None` if it is not displaced.
     pub fn displaced(&self, table: TableNumber, entry: Entry) -> Option<Displaced> {
         let by = self.displaced.list(self.position(table))?.get(&entry.to_bits())?.clone();
         Some(Displaced { entry, by })
     }
 
-    /// Forgets an entry whose record has the key that displaced it. False if it was forgotten before.
+    /// Discards a displaced entry whose record turned out to belong to the displacing key. Returns
+    /// `false` if it was already gone.
     pub fn forget_displaced(&self, table: TableNumber, displaced: &Displaced) -> bool {
         let Some(mut list) = self.displaced.list(self.position(table)) else { return false };
         list.remove(&displaced.entry.to_bits()).inspect(|by| self.displaced.subtract(by)).is_some()
@@ -293,8 +309,8 @@ impl Index {
 }
 
 impl IndexWriter<'_> {
-    /// Keeps the entry of the [`displaceable`](Index::displaceable) `location`, which the caller is
-    /// about to replace. Adds its memory to `bytes`.
+    /// Saves the entry for a [`displaceable`](Index::displaceable) `location` that the caller is
+    /// about to replace, and adds its memory usage to `bytes`.
     pub fn displace(&self, hash: KeyHash, key: &[u8], location: Location, bytes: &Arc<AtomicU64>) {
         let index = self.index;
         let displaced = &self.index.displaced;
@@ -318,9 +334,11 @@ impl IndexWriter<'_> {
         }
     }
 
-    /// Moves an entry back to its table whose record does not have the key that displaced it.
+    /// Moves a displaced entry back into its table, after its record turned out not to belong to
+    /// the displacing key.
     pub fn restore(&mut self, table: TableNumber, displaced: &Displaced) {
-        // Meanwhile it may have been restored, and then displaced by its own key.
+        // Recheck the displacing key, because the entry may since have been restored and then
+        // displaced by its own key.
         self.restore_if(table, displaced.entry, |by| *by == *displaced.by);
     }
 
@@ -338,12 +356,12 @@ impl IndexWriter<'_> {
         list.remove(&entry.to_bits()).inspect(|by| index.displaced.subtract(by));
     }
 
-    /// Whether a snapshot of the index exists.
+    /// Returns whether any snapshot of the index exists.
     pub fn has_snapshots(&self) -> bool {
         self.index.history.is_used()
     }
 
-    /// As [`Index::contains_key`].
+    /// Returns whether `location` holds the newest record of `key`. See [`Index::contains_key`].
     pub fn contains_key(&self, hash: KeyHash, key: &[u8], location: Location) -> bool {
         self.index.contains_key(&self.guard, hash, key, location)
     }

@@ -1,4 +1,4 @@
-//! The entry in a slot of the index.
+//! The 64-bit entry that each slot of the hash index stores.
 //!
 //! ```text
 //! 63                      40 39                                        0
@@ -16,15 +16,15 @@ const LOCATION_MASK: u64 = (1 << Location::BITS) - 1;
 
 const _: () = assert!(Tag::BITS + Location::BITS == u64::BITS);
 
-/// A key in the index: the tag of its hash, and the location of its newest record.
+/// The index entry for a key, which consists of its hash tag and the location of its newest record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry(u64);
 
 impl Entry {
-    /// Creates an entry.
+    /// Packs a tag and a location into an entry.
     ///
     /// # Panics
-    /// If `location` is invalid.
+    /// Panics if `location` is invalid.
     #[inline]
     pub fn new(tag: Tag, location: Location) -> Entry {
         let location = location.bits();
@@ -32,7 +32,7 @@ impl Entry {
         Entry(tag.bits() << Location::BITS | location)
     }
 
-    /// `None` if no entry has these bits.
+    /// Decodes an entry, or returns `None` if the bits do not contain a valid location.
     #[inline]
     pub fn from_bits(bits: u64) -> Option<Entry> {
         (bits & LOCATION_MASK >= FIRST_LOCATION).then_some(Entry(bits))
@@ -43,22 +43,22 @@ impl Entry {
         self.0
     }
 
-    /// The part of the key's hash that is stored.
+    /// Returns the part of the key's hash that the entry stores.
     #[inline]
     pub fn tag(self) -> Tag {
         Tag::from_low_bits(self.0 >> Location::BITS)
     }
 
-    /// The location of the key's newest record.
+    /// Returns the location of the key's newest record.
     #[inline]
     pub fn location(self) -> Location {
         Location::from_bits(self.0 & LOCATION_MASK)
     }
 
-    /// The entry of the same key after its record moved to `location`.
+    /// Returns an entry with the same tag that points to `location`.
     ///
     /// # Panics
-    /// If `location` is invalid.
+    /// Panics if `location` is invalid.
     #[inline]
     pub fn with_location(self, location: Location) -> Entry {
         Entry::new(self.tag(), location)

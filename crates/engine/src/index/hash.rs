@@ -1,4 +1,4 @@
-//! Hashes a key and derives its place in the index.
+//! Hashes a key to determine its table and tag in the index.
 //!
 //! ```text
 //! 63          52 51                      28 27                         0
@@ -7,15 +7,15 @@
 //! └─────────────┴──────────────────────────┴────────────────────────────┘
 //! ```
 //!
-//! The slot stores the tag, which also determines the home bucket of the key. So a table can be
-//! resized without reading any key.
+//! The tag is stored in the slot and also determines the key's home bucket, so a table can be
+//! resized without reading any keys.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The model checker uses two tables.
+/// Number of hash bits that select the table. Model checking uses only two tables.
 const TABLE_BITS: u32 = if cfg!(loom) { 1 } else { 12 };
 const TAG_BITS: u32 = 24;
-/// In a small index, so many numbers share a table, as a power of two: it has 64 tables.
+/// Number of low table-number bits that a small index ignores, which leaves it with 64 tables.
 pub const SHARED_BITS: u32 = TABLE_BITS.saturating_sub(6);
 
 /// A random seed for each store, so that an attacker cannot choose keys that collide in one bucket.
@@ -24,12 +24,12 @@ pub struct HashSeed(pub u64);
 
 #[cfg(feature = "simulation")]
 impl HashSeed {
-    /// With this seed, hashes have only these bits: one of the table, two of the tag, and one that
-    /// the index does not store. So tests meet every kind of collision.
+    /// A test seed that masks each hash down to one table bit, two tag bits and one bit that the
+    /// index does not store, so that every kind of collision occurs.
     pub const COLLIDING: HashSeed = HashSeed(1 << 52 | 3 << 28 | 1);
 }
 
-/// The hash of a key with the seed of its store.
+/// The hash of a key, computed with the store's seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyHash(u64);
 
@@ -49,12 +49,12 @@ impl KeyHash {
         TableNumber((self.0 >> (u64::BITS - TABLE_BITS)) as u16)
     }
 
-    /// The smallest hash of keys in `table`.
+    /// Returns the smallest hash that maps to `table`.
     pub fn first_in(table: TableNumber) -> KeyHash {
         KeyHash(u64::from(table.0) << (u64::BITS - TABLE_BITS))
     }
 
-    /// The part of the hash that is stored in the table.
+    /// Returns the part of the hash that is stored in an index slot.
     #[inline]
     pub fn tag(self) -> Tag {
         let high = (self.0 << TABLE_BITS) >> (u64::BITS - TAG_BITS);
@@ -69,7 +69,7 @@ impl KeyHash {
     }
 }
 
-/// The number of a table of the index: 0 to 4095.
+/// Identifies a table of the hash index, from 0 to 4095.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TableNumber(u16);
 
@@ -91,7 +91,7 @@ impl TableNumber {
         usize::from(self.0)
     }
 
-    /// The first of the numbers that differ only in the lowest `bits` bits.
+    /// Returns this table number with its lowest `bits` bits cleared.
     #[inline]
     pub fn first_of(self, bits: u32) -> TableNumber {
         TableNumber(self.0 >> bits << bits)
@@ -105,7 +105,7 @@ pub struct Tag(u32);
 impl Tag {
     pub const BITS: u32 = TAG_BITS;
 
-    /// The tag in the low 24 bits of `bits`.
+    /// Extracts a tag from the low 24 bits of `bits`.
     #[inline]
     pub fn from_low_bits(bits: u64) -> Tag {
         Tag(bits as u32 & ((1 << Self::BITS) - 1))
@@ -116,7 +116,8 @@ impl Tag {
         u64::from(self.0)
     }
 
-    /// The home bucket of this tag in a table with `buckets` buckets. Larger tags have later homes.
+    /// Returns the bucket at which probing for this tag starts, in a table of `buckets` buckets.
+    /// The mapping preserves the order of tags.
     #[inline]
     pub fn home(self, buckets: usize) -> usize {
         debug_assert!(buckets as u64 <= 1 << (u64::BITS - Self::BITS));

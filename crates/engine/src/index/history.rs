@@ -1,15 +1,16 @@
-//! Former entries of an index, for snapshots.
+//! An undo history of index changes, from which snapshots reconstruct earlier entries.
 //!
 //! ```text
 //!  snapshot begins at 3     change 3: a ─▶ other location     change 4: b is removed
 //!  its entry of a: the one before change 3;  of b: before change 4;  of c: that in the tables
 //! ```
 //!
-//! While a snapshot exists, writers note each change here before they make it. A reader of the
-//! snapshot first searches the tables, then the changes since the snapshot. So it cannot miss a
-//! change that it has seen. Moved records are not noted, because a copy has the same content.
+//! While a snapshot exists, writers record each change here before applying it. A snapshot reader
+//! searches the tables first and the history second, so any change that it saw in the tables is
+//! guaranteed to be in the history. Records moved by compaction are not tracked, because the copy
+//! has the same contents.
 //!
-//! Clearing the index notes a copy of all entries, of 8 bytes each.
+//! Clearing the index saves a copy of all its entries, at 8 bytes each.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,35 +22,37 @@ use super::overlay::EntryChange;
 use crate::ids::Location;
 use crate::snapshots::Limits;
 
-/// Approximate memory of a change in bytes.
+/// Approximate memory usage in bytes of one recorded change.
 const CHANGE_BYTES: u64 = 96;
 
-/// The first change of a key since a snapshot, or a later one.
+/// The state of a key before a change that was made while a snapshot existed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FormerEntry {
-    /// A record of the key: the one before the change, or the new one if there was none.
+    /// The key's record before the change, or its new record if the key did not exist.
     pub record: Location,
-    /// Whether the key existed before the change, with this record.
+    /// Whether the key existed before the change, in which case `record` holds its old value.
     pub existed: bool,
-    /// The record after the last change that this includes.
+    /// The key's record after the last change that was coalesced into this entry.
     newest: Option<Location>,
 }
 
-/// What the index had for keys with a hash.
+/// The result of looking up a hash in the history of an index.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Former {
-    /// The first change. If it is of another key, search again from change `next` on.
+    /// The earliest change for this hash since the snapshot. If it belongs to a different key,
+    /// search again from change number `next`.
     Changed { entry: FormerEntry, next: u64 },
-    /// No change, but then the index was cleared. It had these locations with the tag of the hash.
+    /// The hash was unchanged until the index was cleared, at which point its tag mapped to these
+    /// locations.
     Cleared(Vec<Location>),
-    /// The same as now.
+    /// The hash is unchanged since the snapshot, so the current entries apply.
     Unchanged,
 }
 
-/// The changes of an index.
+/// The changes made to an index since its oldest live snapshot.
 #[derive(Debug, Default)]
 pub struct History {
-    /// Whether a snapshot exists. Only changed while the state is locked.
+    /// Whether any snapshot exists. It is only modified while `state` is locked.
     is_used: AtomicBool,
     state: Mutex<Changes>,
 }
@@ -58,16 +61,16 @@ pub struct History {
 struct Changes {
     /// The number of the next change.
     next: u64,
-    /// Snapshots that have not ended, with the first change after each.
+    /// The ID of each live snapshot, with the number of the first change made after it.
     snapshots: Vec<(u64, u64)>,
     changes: BTreeMap<(KeyHash, u64), FormerEntry>,
-    /// The keys of `changes` in the order of their numbers.
+    /// The keys of `changes`, ordered by change number.
     order: VecDeque<(u64, KeyHash)>,
     cleared: VecDeque<Cleared>,
     limits: Option<Arc<Limits>>,
 }
 
-/// All entries when the index was cleared, by table.
+/// The entries that each table contained when the index was cleared.
 #[derive(Debug)]
 struct Cleared {
     number: u64,
@@ -76,12 +79,13 @@ struct Cleared {
 }
 
 impl Changes {
-    /// The entries when the index was first cleared after change `start`.
+    /// Returns the entries saved by the first clear at or after change number `start`.
     fn cleared_since(&self, start: u64) -> Option<&Cleared> {
         self.cleared.iter().find(|cleared| cleared.number >= start)
     }
 
-    /// Whether no snapshot needs further changes. Then the index stops noting them.
+    /// Drops ended snapshots and returns whether none remain, in which case changes no longer have
+    /// to be recorded.
     fn is_over(&mut self) -> bool {
         let Changes { snapshots, limits, .. } = self;
         let has_ended = |number| limits.as_ref().is_none_or(|limits| limits.has_ended(number));
@@ -103,13 +107,14 @@ impl History {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether writers must note their changes.
+    /// Returns whether writers must record their changes because a snapshot exists.
     #[inline]
     pub fn is_used(&self) -> bool {
         self.is_used.load(Ordering::Relaxed)
     }
 
-    /// Begins a snapshot. The caller holds the writer's lock. Returns the number of the next change.
+    /// Begins a snapshot and returns the number of the next change. The caller must hold the writer
+    /// lock.
     pub fn begin(&self, snapshot: u64, limits: &Arc<Limits>) -> u64 {
         let mut state = self.state();
         let start = state.next;
@@ -119,14 +124,14 @@ impl History {
         start
     }
 
-    /// Ends a snapshot. [`free`](History::free) then frees what only it needed.
+    /// Ends a snapshot, which allows [`free`](History::free) to free the changes kept only for it.
     pub fn end(&self, snapshot: u64) {
         let mut state = self.state();
         state.snapshots.retain(|(number, _)| *number != snapshot);
         self.is_used.store(!state.is_over(), Ordering::Relaxed);
     }
 
-    /// Notes a change that the holder of the writer's lock is about to make.
+    /// Records a change that is about to be applied. The caller must hold the writer lock.
     #[cold]
     pub fn note(&self, change: EntryChange) {
         let state = &mut *self.state();
@@ -140,7 +145,8 @@ impl History {
             && old.is_some()
             && last.newest == old
         {
-            // No snapshot began since the last change of this key.
+            // No snapshot has begun since this key last changed, so the two changes can be
+            // coalesced.
             last.newest = new;
             return;
         }
@@ -153,7 +159,8 @@ impl History {
         state.take_memory(CHANGE_BYTES);
     }
 
-    /// Notes that the holder of the writer's lock is about to remove all entries.
+    /// Saves the entries of an index that is about to be cleared. The caller must hold the writer
+    /// lock.
     #[cold]
     pub fn note_cleared(&self, tables: Box<[Vec<Entry>]>) {
         let state = &mut *self.state();
@@ -165,12 +172,13 @@ impl History {
         state.take_memory(bytes);
     }
 
-    /// Whether there is a change since change `start`.
+    /// Returns whether any change numbered `start` or later has been recorded.
     pub fn has_changed_since(&self, start: u64) -> bool {
         self.state().next > start
     }
 
-    /// What the index had before change `start` for keys with `hash`, which belong to `table`.
+    /// Looks up the state of keys with `hash`, which maps to `table`, as it was before change
+    /// number `start`.
     pub fn since(&self, start: u64, hash: KeyHash, table: usize) -> Former {
         let state = self.state();
         let cleared = state.cleared_since(start);
@@ -184,9 +192,9 @@ impl History {
         Former::Cleared(entries.map(|entry| entry.location()).collect())
     }
 
-    /// The hash and a record of each key in a table that has changed since change `start`. Also the
-    /// entries of the table, if the index was cleared since. `hashes` are the first ones of this table
-    /// and of the next one.
+    /// Returns the saved entries of a table if the index has been cleared since change number
+    /// `start`, along with the hash and one record of each of its keys that has changed since then.
+    /// `hashes` holds the lowest hashes of this table and the next.
     pub fn table_since(
         &self,
         start: u64,
@@ -268,7 +276,7 @@ mod tests {
         assert_eq!((record, existed), (location(1), true));
         let (record, existed, _) = find(next);
         assert_eq!((record, existed), (location(3), false), "noted with its first record");
-        // A moved record is the same for a snapshot.
+        // Relocating a record does not count as a change for a snapshot.
         let later = index.writer().begin_snapshot(2, &limits);
         assert!(index.writer().replace(hash, location(5), location(6)));
         assert_eq!(index.former(later, hash), Former::Unchanged);

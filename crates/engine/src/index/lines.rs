@@ -1,4 +1,4 @@
-//! Allocates buckets aligned to cache lines, from an allocator that was not asked for alignment.
+//! Aligns buckets to cache lines by padding an ordinary allocation.
 //!
 //! ```text
 //!   ┌─────────┬──────────┬──────────┬─────┬──────────┬───────────┐
@@ -7,22 +7,21 @@
 //!             ▲ the first address that is a multiple of 64
 //! ```
 //!
-//! `#[repr(align(64))]` would be simpler. But to serve it, the C library (glibc before 2.38)
-//! searches for a free block that is larger by the alignment, and never reuses one of exactly the
-//! right size. A growing index would need a tenth more memory. Alignment only improves speed, so
-//! nothing breaks without it.
+//! `#[repr(align(64))]` would be simpler, but glibc before 2.38 serves an aligned request from a
+//! free block that is larger by the alignment, and never reuses a block of exactly the right size.
+//! A growing index would then need 10 % more memory. Alignment only affects speed, not correctness.
 
 use super::bucket::{EMPTY, SLOTS};
 use super::sync::AtomicU64;
 
 /// Length of a cache line in bytes.
 const LINE: usize = 64;
-/// Additional slots so that aligned lines fit wherever the allocation starts.
+/// Number of extra slots that allow the buckets to be aligned wherever the allocation starts.
 const PADDING: usize = if cfg!(loom) { 0 } else { LINE / size_of::<u64>() - 1 };
 
 const _: () = assert!(PADDING < SLOTS, "the padding must not count as a bucket");
 
-/// The slots of a number of buckets, each in one cache line.
+/// Storage for an array of buckets, each aligned to a cache line.
 pub struct Lines {
     slots: Box<[AtomicU64]>,
     start: usize,
@@ -37,7 +36,7 @@ impl Lines {
         Lines { slots, start }
     }
 
-    /// Number of buckets.
+    /// Returns the number of buckets.
     #[inline]
     pub fn len(&self) -> usize {
         self.slots.len() / SLOTS

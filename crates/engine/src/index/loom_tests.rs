@@ -1,4 +1,4 @@
-//! Every order in which a reader's steps and the writer's can mix, on tables of a few tiny buckets.
+//! Model-checks every interleaving of a reader and the writer, on tables with a few tiny buckets.
 //!
 //! Run with `RUSTFLAGS="--cfg loom" cargo test --release --lib loom_tests`.
 
@@ -17,7 +17,7 @@ use crate::reclaim::{Guard, pin};
 
 const _: () = assert!(bucket::SLOTS == 2 && capacity(1) == 1 && capacity(2) == 3);
 
-/// A key, by its tag, and the location of its record; all these tags have bucket 0 as their home.
+/// Creates an index entry. All tags used in these tests have bucket 0 as their home bucket.
 fn entry(tag: u64, location: u64) -> Entry {
     Entry::new(Tag::from_low_bits(tag), Location::from_bits(location))
 }
@@ -27,7 +27,7 @@ const B: u64 = 2;
 const C: u64 = 3;
 const D: u64 = 4;
 
-/// The writer of a table, whose reader is another thread.
+/// The writing side of a table that another thread reads concurrently.
 struct Writer {
     table: Arc<Table>,
     counts: Counts,
@@ -78,7 +78,7 @@ impl Reader {
     }
 }
 
-/// Runs `write` and `read` in every order, on a table that holds `entries`.
+/// Explores every interleaving of `write` and `read` on a table that initially holds `entries`.
 fn explore(entries: &'static [(u64, u64)], write: fn(&mut Writer), read: fn(&Reader)) {
     loom::model(move || {
         let entries: Vec<Entry> = entries.iter().map(|(t, l)| entry(*t, *l)).collect();
@@ -210,7 +210,7 @@ fn changes_are_seen_in_their_order() {
     );
 }
 
-/// What stands at a location was written before the index points there.
+/// A record must be visible to any reader that finds its location in the index.
 #[test]
 fn a_reader_that_finds_a_location_sees_the_record() {
     loom::model(|| {
@@ -235,7 +235,7 @@ fn location(number: u64) -> Location {
     Location::from_bits(number)
 }
 
-/// A key of an index, by its tag; odd tags are in another table than even ones.
+/// Returns a key hash with the given tag. Odd and even tags map to different tables.
 fn key(tag: u64) -> KeyHash {
     let table = TableNumber::new(tag as usize % TableNumber::COUNT).expect("it is less");
     KeyHash::from_parts(table, Tag::from_low_bits(tag))
@@ -250,7 +250,7 @@ fn found(index: &Index, tag: u64) -> Option<u64> {
     index.find(&pin(), key(tag), accept).expect("nothing was refused").map(Location::bits)
 }
 
-/// Runs `write` and `read` in every order, on an index that holds `entries`.
+/// Explores every interleaving of `write` and `read` on an index that initially holds `entries`.
 fn explore_index(entries: &'static [(u64, u64)], write: fn(&Index), read: fn(&Index)) {
     loom::model(move || {
         let index = Arc::new(Index::new());
@@ -337,13 +337,14 @@ fn reads_do_not_go_back_from_one_change_to_the_one_before() {
     );
 }
 
-/// Two keys have the same hash. One is removed, and then its location becomes that of a record of the other.
+/// Two keys have the same hash. One is removed, and its location is then reused for a record of the
+/// other.
 #[test]
 fn a_location_that_is_used_again_is_not_hidden() {
     const LASTING: u64 = 1;
     loom::model(|| {
         let index = Arc::new(Index::new());
-        // Whose record stands at location 10.
+        // Tracks which key owns the record at location 10.
         let owner = Arc::new(AtomicU64::new(0));
         index.writer().insert(key(A), location(10));
         index.writer().insert(key(A), location(30));

@@ -1,4 +1,4 @@
-//! Marks: a small number for each key, which an application may change at any time, for example when
+//! Marks: a 5-bit number per key that the application can update at any time, for example whenever
 //! the key is read.
 //!
 //! ```text
@@ -6,11 +6,11 @@
 //!  marks      byte 0: the lowest bits of the marks of all slots … byte 4: the highest ones
 //! ```
 //!
-//! So a key costs 5 bits, or 0.8 bytes in an index that is three quarters full. An array has marks from
-//! the first change on.
+//! Marks are stored as bit planes, and cost 0.8 bytes per key in an index that is three quarters
+//! full. An array allocates them when the first one is set.
 //!
-//! Marks are hints. Changes at the same moment may lose one of them or mix their bits, and the mark of a
-//! new key is 0 unless its slot was just marked for a removed one.
+//! Marks are only hints. Concurrent updates may be lost or have their bits mixed. A new key starts
+//! with mark 0, unless its slot was just marked on behalf of a removed key.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -20,14 +20,14 @@ use super::{Entry, Index, KeyHash, Tag};
 use crate::ids::Location;
 use crate::reclaim::{Guard, pin};
 
-/// Number of bits of a mark.
+/// The width of a mark in bits.
 const BITS: usize = 5;
-/// The largest mark.
+/// The largest value that a mark can hold.
 pub const MAX_MARK: u8 = (1 << BITS) - 1;
 
 const _: () = assert!(SLOTS <= u8::BITS as usize, "a byte has a bit for each slot");
 
-/// The marks of an array.
+/// The marks for all slots of a bucket array.
 pub struct Marks(Box<[[AtomicU8; BITS]]>);
 
 impl Marks {
@@ -46,7 +46,8 @@ impl Marks {
             .fold(0, |mark, (bit, plane)| mark | (plane.load(Ordering::Relaxed) >> slot & 1) << bit)
     }
 
-    /// Writes only the bits that differ, so that marks that stay the same stay in the CPU caches.
+    /// Sets a slot's mark. Only bits that differ are written, so that an unchanged mark does not
+    /// invalidate CPU caches.
     #[inline]
     pub fn set(&self, bucket: usize, slot: usize, mark: u8) {
         let changed = self.get(bucket, slot) ^ mark;
@@ -57,7 +58,7 @@ impl Marks {
         }
     }
 
-    /// Replaces each mark by that for which it stands in `new`.
+    /// Maps every mark through the lookup table `new`.
     pub fn translate(&self, new: &[u8; MAX_MARK as usize + 1]) {
         for bucket in 0..self.0.len() {
             if self.0[bucket].iter().any(|plane| plane.load(Ordering::Relaxed) != 0) || new[0] != 0
@@ -75,7 +76,7 @@ impl Array {
         self.marks.load(guard)
     }
 
-    /// The mark of an entry.
+    /// Returns the mark of the entry in the given slot.
     pub fn mark(&self, guard: &Guard, place: &Place<'_>) -> u8 {
         self.marks(guard).map_or(0, |marks| marks.get(self.number_of(place.bucket), place.slot))
     }
@@ -92,7 +93,8 @@ impl Array {
         }
     }
 
-    /// Replaces the marks of all entries with `tag`, nearly always one. Reads no record.
+    /// Applies `change` to the mark of every entry with `tag`, without reading any record. There is
+    /// rarely more than one such entry.
     #[inline]
     pub fn change_marks(&self, guard: &Guard, tag: Tag, change: impl Fn(u8) -> u8) {
         for bucket in self.search(tag) {
@@ -111,7 +113,7 @@ impl Array {
         }
     }
 
-    /// Gives the entries the marks that they have in `old`.
+    /// Copies each entry's mark from the array `old`.
     pub fn copy_marks(&self, old: &Array, guard: &Guard) {
         let Some(marks) = old.marks(guard) else { return };
         for (number, slots) in old.lines.as_slice().iter().enumerate() {
@@ -127,12 +129,12 @@ impl Array {
         }
     }
 
-    /// Frees the memory of the marks.
+    /// Resets all marks to 0 and frees their memory.
     pub fn forget_marks(&self, guard: &Guard) {
         self.marks.replace(None, guard);
     }
 
-    /// The number of one of the buckets of this array.
+    /// Returns the index of `bucket` within this array.
     #[inline]
     fn number_of(&self, bucket: Bucket<'_>) -> usize {
         bucket.distance_from(Bucket::new(&self.lines.as_slice()[0]))
@@ -148,7 +150,8 @@ impl Index {
         }
     }
 
-    /// The mark of the key whose newest record is at `location`. `None` if the index has no such key.
+    /// Returns the mark of the key whose newest record is at `location`, or `None` if there is no
+    /// such key.
     #[inline]
     pub fn mark_at(&self, guard: &Guard, hash: KeyHash, location: Location) -> Option<u8> {
         let array = self.table(hash.table()).array(guard)?;
@@ -156,7 +159,7 @@ impl Index {
         Some(array.mark(guard, &place))
     }
 
-    /// Replaces each mark by that for which it stands in `new`. Takes no lock.
+    /// Maps every mark through the lookup table `new`, without taking a lock.
     pub fn translate_marks(&self, new: &[u8; MAX_MARK as usize + 1]) {
         for table in &self.tables {
             let guard = pin();

@@ -1,4 +1,9 @@
-//! The index maps the hash of a key to the [`Location`] of its newest record. It contains no keys.
+//! The hash index, which maps each key to the [`Location`] of its newest record.
+//!
+//! To keep memory use independent of key length, the index stores no keys. Twelve bits of a key's
+//! hash select a table, and another 24 bits, the *tag*, are stored in a slot next to the location.
+//! Different keys can have the same tag, so a lookup reads each candidate record and compares its
+//! key.
 //!
 //! ```text
 //!  KeyHash ── 12 bits ──▶ one of 4096 tables
@@ -10,32 +15,31 @@
 //!     = tag
 //! ```
 //!
-//! | file | idea |
+//! | module | purpose |
 //! |---|---|
-//! | [`hash`] | a key's hash: table and tag |
-//! | [`entry`] | tag + location in 8 bytes |
-//! | [`bucket`] | a cache line of slots, and when a search ends |
-//! | [`lines`] | buckets in memory, each a cache line |
-//! | [`array`](mod@array) | the buckets of a table at one size, searched from the tag's home on |
-//! | [`table`] | an array that gives way to a larger or smaller one |
-//! | [`overlay`] | changes of several keys that are seen at one moment |
+//! | [`hash`] | splits a key's hash into a table number and a tag |
+//! | [`entry`] | packs a tag and a location into 8 bytes |
+//! | [`bucket`] | one cache line of slots, and the rule that ends a probe |
+//! | [`lines`] | allocates buckets aligned to cache lines |
+//! | [`array`](mod@array) | a fixed-size array of buckets with linear probing |
+//! | [`table`] | grows and shrinks by replacing its array |
+//! | [`overlay`] | makes changes to several keys visible atomically |
 //! | [`displaced`] | entries that were replaced without reading their records |
-//! | [`history`] | former entries, for snapshots |
-//! | [`marks`] | a small number for each key, which applications change |
-//! | [`sizing`] | how large, so that a key costs 10 to 11 bytes whatever the number of keys |
-//!
-//! Different keys can have the same tag. So a search compares the key in each candidate record.
+//! | [`history`] | previous entries, kept for snapshots |
+//! | [`marks`] | a small application-defined number per key |
+//! | [`sizing`] | chooses table sizes so that a key costs 10 to 11 bytes at any scale |
 //!
 //! # Concurrency
-//! Readers pin and search without a lock, and never wait. Writers take turns with a mutex. A change
-//! is either one store to one slot, or the publication of a new array. Replaced arrays are freed
-//! when their readers have left ([`reclaim`](crate::reclaim)).
+//! Readers pin an epoch and search without locking or waiting, while writers are serialized by a
+//! mutex. Every change is either an atomic store to one slot or the publication of a new array.
+//! Replaced arrays are freed once their readers have unpinned ([`reclaim`](crate::reclaim)).
 //!
-//! Before several keys are changed together, an [`overlay`] with all changes is published. Readers
-//! check it before the tables.
+//! To change several keys atomically, a writer first publishes an [`overlay`] that contains all of
+//! the changes. Readers consult it before the tables.
 //!
-//! An index with few keys would waste memory on 4096 tables. So the index of a keyspace other than
-//! the default one is *small*: 64 numbers share a table.
+//! # Small indexes
+//! An index with few keys would waste memory on 4096 tables. All keyspaces except the default one
+//! therefore use a *small* index, in which 64 table numbers share each table.
 
 mod array;
 mod bucket;
@@ -77,16 +81,16 @@ use crate::ids::Location;
 use crate::reclaim::{Guard, Published, collect, pin};
 use crate::snapshots::Limits;
 
-/// Number of changes from which an overlay is freed at once.
+/// Overlays with at least this many changes are freed eagerly.
 const MANY_CHANGES: usize = 64;
 
-/// The index of a store.
+/// A hash index from keys to record locations, with lock-free reads.
 ///
 /// # Invariants
-/// * `tables` and the writer's `counts` have one element for each group of 2^`shared_bits`
+/// - `tables` and the writer's `counts` have one element for each group of 2^`shared_bits`
 ///   [`TableNumber`]s.
-/// * `len` is the sum of the live `counts` whenever no writer is at work.
-/// * While `overlay` holds something, a writer makes its changes and no others.
+/// - `len` is the sum of the live `counts` whenever no writer is active.
+/// - While an overlay is published, the writer applies that overlay's changes and no others.
 pub struct Index {
     tables: Box<[Table]>,
     shared_bits: u32,
@@ -110,14 +114,14 @@ impl Default for Index {
 }
 
 impl Index {
-    /// Number of tables.
+    /// Number of tables in a full-size index.
     pub const TABLES: usize = TableNumber::COUNT;
 
     pub fn new() -> Index {
         Index::with_shared_tables(0)
     }
 
-    /// An index that takes little memory while it has few keys.
+    /// Creates an index with fewer tables, which uses little memory while it holds few keys.
     pub fn small() -> Index {
         Index::with_shared_tables(SHARED_BITS)
     }
@@ -135,21 +139,21 @@ impl Index {
         }
     }
 
-    /// The tables, each with the first of its numbers.
+    /// Iterates over the tables, identifying each by the lowest table number that maps to it.
     pub fn tables(&self) -> impl ExactSizeIterator<Item = TableNumber> + use<> {
         TableNumber::all().step_by(1 << self.shared_bits)
     }
 
-    /// The table after this one.
+    /// Returns the table that follows `table`, or `None` if it is the last.
     pub fn table_after(&self, table: TableNumber) -> Option<TableNumber> {
         TableNumber::new((self.position(table) + 1) << self.shared_bits)
     }
 
-    /// Finds the location of the record of a key. Calls `confirm` for each location whose tag
-    /// matches `hash`, until it returns `Ok(true)`.
+    /// Finds the record of a key by calling `confirm` for each location whose tag matches `hash`,
+    /// until it returns `Ok(true)`.
     ///
     /// # Errors
-    /// The first error of `confirm`, unless it accepts another location.
+    /// Returns the first error from `confirm` if no location is accepted.
     #[inline]
     pub fn find<E>(
         &self,
@@ -195,8 +199,8 @@ impl Index {
             if let Ok(Some(_)) = found {
                 return found;
             }
-            // The hidden location is known to be the old record only while the overlay is
-            // published. Afterwards another record may have its location.
+            // A hidden location is only known to refer to the old record while the overlay is still
+            // published. After that, the location may be reused for another record.
             let now = self.overlay.load(guard);
             if !has_hidden || now.is_some_and(|now| std::ptr::eq(now, overlay)) {
                 return failure.map_or(found, Err);
@@ -208,10 +212,11 @@ impl Index {
         }
     }
 
-    /// The newest records of all keys with this table and tag, nearly always one. Waits for a
-    /// writer that changes several keys together.
+    /// Returns the record locations of all keys with the given table and tag, of which there is
+    /// rarely more than one. Waits for any multi-key update in progress.
     pub fn locations(&self, guard: &Guard, table: TableNumber, tag: Tag) -> Vec<Location> {
-        // An overlay is searched by the whole hash. There is none while the writer's lock is held.
+        // An overlay can only be searched by full hash, so take the writer lock to wait until it
+        // has been withdrawn.
         let _counts = self.overlay.load(guard).map(|_| self.counts());
         let mut locations = Vec::new();
         let found = self.table(table).find(guard, tag, |location| {
@@ -228,7 +233,7 @@ impl Index {
         self.table(hash.table()).touch(guard, hash.tag());
     }
 
-    /// Whether the newest record of a key with the tag of `hash` is at `location`.
+    /// Returns whether the index maps the tag of `hash` to `location`.
     #[inline]
     pub fn contains(&self, guard: &Guard, hash: KeyHash, location: Location) -> bool {
         let overlay = self.overlay.load(guard).filter(|overlay| overlay.is_visible());
@@ -246,7 +251,8 @@ impl Index {
         IndexWriter { index: self, counts, guard: pin() }
     }
 
-    /// The entry with this number, from 0. `None` if there are fewer entries. Visits every table.
+    /// Returns the entry at the zero-based position `number`, or `None` if it is out of range. This
+    /// takes time linear in the number of tables.
     pub fn nth(&self, number: u64) -> Option<Entry> {
         let counts = self.counts();
         let mut rest = usize::try_from(number).ok()?;
@@ -260,19 +266,20 @@ impl Index {
         None
     }
 
-    /// Number of keys. While a writer changes a single key, the number before that change.
+    /// Returns the number of keys. A single-key change that is in progress is not yet counted.
     pub fn len(&self) -> u64 {
         let guard = pin();
         let overlay = self.overlay.load(&guard).filter(|overlay| overlay.is_visible());
         overlay.map_or_else(|| self.counted(), Overlay::len)
     }
 
-    /// Number of keys without those that an overlay adds.
+    /// Returns the number of keys, ignoring any published overlay.
     fn counted(&self) -> u64 {
         self.len.load(Ordering::Acquire)
     }
 
-    /// Heap size in bytes, without memory that waits for its last reader. Visits every table.
+    /// Returns the heap usage in bytes, excluding memory that awaits reclamation. This visits every
+    /// table.
     pub fn bytes(&self) -> u64 {
         let guard = pin();
         let arrays: usize = self.tables.iter().map(|table| table.bytes(&guard)).sum();
@@ -280,7 +287,8 @@ impl Index {
         (arrays + directory) as u64
     }
 
-    /// A consistent copy of one table, nearly sorted by tag. Writers wait meanwhile.
+    /// Returns a consistent copy of one table's entries, approximately sorted by tag. Writers are
+    /// blocked during the copy.
     pub fn entries(&self, table: TableNumber) -> Vec<Entry> {
         self.entries_under(&self.counts(), table)
     }
@@ -293,14 +301,15 @@ impl Index {
         entries
     }
 
-    /// What a snapshot that began before change `start` has for keys with `hash`. Call this after
-    /// searching the tables, which are valid if nothing has changed.
+    /// Returns what a snapshot taken before change number `start` sees for keys with `hash`. Call
+    /// this after searching the tables, whose result applies if the key is unchanged.
     pub fn former(&self, start: u64, hash: KeyHash) -> Former {
         self.history.since(start, hash, self.position(hash.table()))
     }
 
-    /// The entries of a table for a snapshot that began before change `start`. Those of changed keys
-    /// may be newer. Also returns the hash and a record of each changed key. Writers wait meanwhile.
+    /// Returns a table's entries for a snapshot taken before change number `start`, blocking
+    /// writers while it copies them. The entries of keys changed since then may be too new, so the
+    /// hash and one record of each such key are returned as well.
     pub fn former_entries(
         &self,
         start: u64,
@@ -314,23 +323,26 @@ impl Index {
         (cleared.unwrap_or_else(entries), changes)
     }
 
-    /// Whether a key has changed since change `start`, after which a snapshot began that still exists.
+    /// Returns whether any key has changed since change number `start`, which must be the starting
+    /// point of a live snapshot.
     pub fn has_changed_since(&self, start: u64) -> bool {
         self.history.has_changed_since(start)
     }
 
-    /// Ends a snapshot. Then [`free_history`](Index::free_history) frees what only it needed.
+    /// Ends a snapshot, which allows [`free_history`](Index::free_history) to free the entries kept
+    /// only for it.
     pub fn end_snapshot(&self, snapshot: u64) {
         self.history.end(snapshot);
     }
 
-    /// Frees up to `most` former entries that no snapshot needs. Returns whether there may be more.
+    /// Frees up to `most` history entries that no snapshot needs. Returns whether there may be
+    /// more.
     pub fn free_history(&self, most: usize) -> bool {
         self.history.free(most)
     }
 
-    /// Builds a table for [`restore`](Self::restore). Fastest in the order of
-    /// [`entries`](Self::entries).
+    /// Builds a table for [`restore`](Self::restore). This is fastest if the input is in the order
+    /// that [`entries`](Self::entries) returns.
     pub fn build_table(
         &self,
         table: TableNumber,
@@ -343,14 +355,15 @@ impl Index {
         }
     }
 
-    /// Fills an empty table, for example from a checkpoint. Several tables can be restored at the
-    /// same time.
+    /// Installs a prebuilt table, for example from a checkpoint. Different tables can be restored
+    /// concurrently.
     ///
-    /// Build all tables first, because this allocates a small block. Between the arrays, such blocks
-    /// keep the allocator from joining their holes when the tables grow.
+    /// Build all tables before restoring any, because this method makes a small allocation.
+    /// Interleaved with the arrays, such allocations would keep the allocator from coalescing free
+    /// space as the tables grow.
     ///
     /// # Panics
-    /// If the table has entries.
+    /// Panics if the table already contains entries.
     pub fn restore(&self, BuiltTable { table, count, array }: BuiltTable) {
         let Some(array) = array else { return };
         let mut counts = self.counts();
@@ -377,7 +390,7 @@ impl Index {
         self.writer.lock().expect("no writer broke an invariant of the index")
     }
 
-    /// Called only by the writer, as it loads and stores in two steps.
+    /// Adjusts the key count. Only the writer may call this, because the update is not atomic.
     fn add_to_len(&self, change: u64) {
         self.len.store(self.counted().wrapping_add(change), Ordering::Release);
     }
@@ -388,7 +401,7 @@ impl Index {
     }
 }
 
-/// A table that is not in its index yet.
+/// A table that has been built but not yet installed in its index.
 pub struct BuiltTable {
     table: TableNumber,
     count: usize,
@@ -407,11 +420,10 @@ impl<'g> Cleared<'g> {
     }
 }
 
-/// Applies changes of different keys to several indexes. Readers see all of them at the same
-/// moment.
+/// Applies changes to distinct keys in several indexes, so that readers see all of them atomically.
 ///
 /// # Panics
-/// If an `old` location is not in its index.
+/// Panics if an `old` location is not in its index.
 pub fn change_together(indexes: &mut [(&mut IndexWriter<'_>, Vec<EntryChange>)]) {
     if let [(index, changes)] = indexes {
         return index.change_together(std::mem::take(changes));
@@ -419,11 +431,11 @@ pub fn change_together(indexes: &mut [(&mut IndexWriter<'_>, Vec<EntryChange>)])
     change_behind(&Gate::default(), indexes);
 }
 
-/// As [`change_together`], and at the same moment as everything else that is behind `gate`, which
-/// this opens.
+/// Applies changes like [`change_together`] and opens `gate`, so that they become visible
+/// atomically with everything else that the gate controls.
 ///
 /// # Panics
-/// As [`change_together`].
+/// Panics if an `old` location is not in its index.
 pub fn change_behind(gate: &Gate, indexes: &mut [(&mut IndexWriter<'_>, Vec<EntryChange>)]) {
     let guard = pin();
     let mut count = 0;
@@ -441,7 +453,7 @@ pub fn change_behind(gate: &Gate, indexes: &mut [(&mut IndexWriter<'_>, Vec<Entr
     }
 }
 
-/// The lock for writing to an [`Index`]. Readers are not blocked.
+/// Exclusive write access to an [`Index`]. It does not block readers.
 pub struct IndexWriter<'a> {
     index: &'a Index,
     counts: MutexGuard<'a, Box<[Counts]>>,
@@ -449,7 +461,7 @@ pub struct IndexWriter<'a> {
 }
 
 impl<'a> IndexWriter<'a> {
-    /// Removes all keys. Readers see that at one moment.
+    /// Atomically removes all keys, and returns their entries.
     pub fn clear<'g>(&mut self, guard: &'g Guard) -> Cleared<'g>
     where
         'a: 'g,
@@ -475,7 +487,8 @@ impl IndexWriter<'_> {
         self.index.history.begin(snapshot, limits)
     }
 
-    /// Keeps the former entries for snapshots. Called before readers can see the changes.
+    /// Saves the previous entries for snapshots. This must be called before readers can see the
+    /// changes.
     #[inline]
     fn note_all(&self, changes: &[EntryChange]) {
         if self.index.history.is_used() {
@@ -483,16 +496,16 @@ impl IndexWriter<'_> {
         }
     }
 
-    /// Whether the newest record of a key with the tag of `hash` is at `location`.
+    /// Returns whether the index maps the tag of `hash` to `location`.
     #[inline]
     pub fn contains(&self, hash: KeyHash, location: Location) -> bool {
         self.index.holds(&self.guard, hash, location)
     }
 
-    /// Adds a key that is not in the index, with its hash and the location of its record.
+    /// Inserts a key, which must not already be in the index.
     ///
     /// # Panics
-    /// If `location` is invalid. The same holds for the other changes.
+    /// Panics if `location` is invalid, as do the other methods that modify the index.
     #[inline]
     pub fn insert(&mut self, hash: KeyHash, location: Location) {
         self.note_all(&[EntryChange { hash, old: None, new: Some(location) }]);
@@ -500,15 +513,16 @@ impl IndexWriter<'_> {
         self.index.add_to_len(1);
     }
 
-    /// Replaces location `old` by `new`, which has a copy of the record. False if no key with the tag
-    /// of `hash` is at `old`.
+    /// Repoints a key from `old` to `new`, which holds a copy of the record. Returns `false` if no
+    /// entry with the tag of `hash` points to `old`.
     #[inline]
     pub fn replace(&mut self, hash: KeyHash, old: Location, new: Location) -> bool {
         let tag = hash.tag();
         self.replace_entry(hash.table(), Entry::new(tag, old), Entry::new(tag, new))
     }
 
-    /// Removes the key at `location`. False if no key with the tag of `hash` is there.
+    /// Removes the key whose record is at `location`. Returns `false` if no entry with the tag of
+    /// `hash` points there.
     #[inline]
     pub fn remove(&mut self, hash: KeyHash, location: Location) -> bool {
         if self.index.history.is_used() && self.contains(hash, location) {
@@ -517,16 +531,16 @@ impl IndexWriter<'_> {
         self.remove_entry(hash.table(), Entry::new(hash.tag(), location))
     }
 
-    /// Replaces `old` by `new`. False if `old` is not in the table.
+    /// Replaces `old` with `new`. Returns `false` if `old` is not in the table.
     ///
     /// # Panics
-    /// If the tags differ.
+    /// Panics if the tags differ.
     #[inline]
     pub fn replace_entry(&mut self, table: TableNumber, old: Entry, new: Entry) -> bool {
         self.index.table(table).replace(&self.guard, old, new)
     }
 
-    /// Removes `entry`. False if it is not in the table.
+    /// Removes `entry`. Returns `false` if it is not in the table.
     pub fn remove_entry(&mut self, table: TableNumber, entry: Entry) -> bool {
         let removed = self.remove_uncounted(table, entry);
         if removed {
@@ -535,10 +549,10 @@ impl IndexWriter<'_> {
         removed
     }
 
-    /// Applies one change.
+    /// Inserts, updates or removes the entry of one key.
     ///
     /// # Panics
-    /// If the `old` location is not in the index.
+    /// Panics if the `old` location is not in the index.
     #[inline]
     pub fn change(&mut self, change: EntryChange) {
         self.note_all(&[change]);
@@ -546,16 +560,16 @@ impl IndexWriter<'_> {
         self.index.add_to_len(change.added());
     }
 
-    /// Applies changes of different keys. Readers see all of them at the same moment.
+    /// Applies changes to distinct keys, so that readers see all of them atomically.
     ///
     /// # Panics
-    /// If an `old` location is not in the index.
+    /// Panics if an `old` location is not in the index.
     pub fn change_together(&mut self, changes: Vec<EntryChange>) {
         if changes.len() < 2 {
             return changes.into_iter().for_each(|change| self.change(change));
         }
-        // Pinned throughout, so that no other record gets an old location before the overlay is
-        // withdrawn.
+        // The thread stays pinned throughout the update, so that no old location is reused before
+        // the overlay is withdrawn.
         self.note_all(&changes);
         let index = self.index;
         let guard = pin();
@@ -568,12 +582,12 @@ impl IndexWriter<'_> {
         }
     }
 
-    /// Makes the changes of the published overlay, and withdraws it.
+    /// Applies the changes in the published overlay to the tables, and then withdraws the overlay.
     fn make_published(&mut self, guard: &Guard) {
         let index = self.index;
         let overlay = index.overlay.load(guard).expect("it was just published");
         overlay.changes().iter().for_each(|change| self.make(*change));
-        // A reader that sees the new number sees the overlay, or the changes themselves.
+        // A reader that sees the new key count also sees either the overlay or the updated tables.
         index.len.store(overlay.len(), Ordering::Release);
         index.overlay.withdraw(guard);
     }

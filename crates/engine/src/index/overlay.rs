@@ -1,4 +1,8 @@
-//! Changes of several keys that readers see at the same moment.
+//! Makes changes to several keys visible to readers atomically.
+//!
+//! Slots can only be updated one at a time, so the writer first publishes all of its changes as an
+//! overlay, which readers consult before the tables. It then updates the slots and withdraws the
+//! overlay.
 //!
 //! ```text
 //!  writer   publish ──── slot after slot ──── withdraw
@@ -7,14 +11,13 @@
 //!              └ from here on it sees all changes
 //! ```
 //!
-//! # Invariants
-//! * An overlay is published and withdrawn while the writer's lock is held, so there is at most
-//!   one.
-//! * A reader that has found one of the changes in a table then finds this overlay, or a later
-//!   state.
-//!
 //! If a batch changes several indexes, their overlays share a [`Gate`]. Readers ignore an overlay
-//! until its gate is open. No table changes before that.
+//! until its gate opens, and no table is modified before then.
+//!
+//! # Invariants
+//! - An overlay is published and withdrawn under the writer lock, so an index has at most one.
+//! - A reader that has seen one of the changes in a table subsequently sees either this overlay or
+//!   a later state.
 
 use std::sync::Arc;
 
@@ -22,7 +25,7 @@ use super::hash::KeyHash;
 use super::sync::{AtomicU64, Ordering};
 use crate::ids::Location;
 
-/// Makes the overlays of several indexes visible at the same moment.
+/// A shared flag that makes the overlays of several indexes visible atomically.
 #[derive(Clone, Debug, Default)]
 pub struct Gate(Arc<AtomicU64>);
 
@@ -36,7 +39,7 @@ impl Gate {
     }
 }
 
-/// The change of a key's entry.
+/// An insertion, update or removal of one key's index entry.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryChange {
     pub hash: KeyHash,
@@ -47,28 +50,30 @@ pub struct EntryChange {
 }
 
 impl EntryChange {
-    /// The change in the number of keys. Wraps around if it is negative.
+    /// Returns the change in the number of keys, with -1 represented as a wrapped `u64`.
     pub fn added(self) -> u64 {
         u64::from(self.new.is_some()).wrapping_sub(u64::from(self.old.is_some()))
     }
 }
 
-/// Changes of different keys, with a hash table to find them.
+/// A set of pending changes to distinct keys, searchable by hash.
 #[derive(Debug)]
 pub struct Overlay {
     changes: Box<[EntryChange]>,
-    /// Indexes in `changes` plus one, by hash. 0 means vacant. At most half of the slots are used.
+    /// An open-addressing table of one-based indexes into `changes`, in which 0 means vacant. It is
+    /// at most half full.
     slots: Box<[u32]>,
-    /// Number of keys after the changes.
+    /// Number of keys in the index once the changes are applied.
     len: u64,
-    /// `None` if readers see the overlay as soon as it is published.
+    /// The gate that controls visibility, or `None` if the overlay is visible as soon as it is
+    /// published.
     gate: Option<Gate>,
-    /// Whether it hides all entries of the tables.
+    /// Whether the overlay hides all table entries because the index is being cleared.
     hides_all: bool,
 }
 
 impl Overlay {
-    /// The overlay of an index that is being cleared.
+    /// Creates an overlay that hides every entry, for an index that is being cleared.
     pub fn of_nothing() -> Overlay {
         Overlay { hides_all: true, ..Overlay::new(Vec::new(), 0) }
     }
@@ -86,7 +91,7 @@ impl Overlay {
         self.hides_all
     }
 
-    /// The overlay for an index with `len` keys before the changes.
+    /// Creates an overlay for an index that contains `len` keys before the changes.
     pub fn new(changes: Vec<EntryChange>, len: u64) -> Overlay {
         let mut slots = vec![0; (changes.len() * 2).next_power_of_two()].into_boxed_slice();
         let mut len = len;
@@ -106,7 +111,7 @@ impl Overlay {
         self.len
     }
 
-    /// The changes of keys with `hash`.
+    /// Iterates over the changes to keys with `hash`.
     pub fn of(&self, hash: KeyHash) -> impl Iterator<Item = &EntryChange> {
         search(&self.slots, hash)
             .map_while(|slot| self.slots[slot].checked_sub(1))
@@ -114,20 +119,21 @@ impl Overlay {
             .filter(move |change| change.hash == hash)
     }
 
-    /// Whether `location` was the record of a key with `hash` before the changes.
+    /// Returns whether one of the changes supersedes the record at `location` for a key with
+    /// `hash`.
     pub fn hides(&self, hash: KeyHash, location: Location) -> bool {
         self.of(hash).any(|change| change.old == Some(location))
     }
 
-    /// Whether the newest record of a key with `hash` is at `location`. `None` if no change decides
-    /// that.
+    /// Returns whether `location` holds the newest record of a key with `hash`, or `None` if the
+    /// overlay does not affect the answer.
     pub fn contains(&self, hash: KeyHash, location: Location) -> Option<bool> {
         let is_new = self.of(hash).any(|change| change.new == Some(location));
         (is_new || self.hides_all || self.hides(hash, location)).then_some(is_new)
     }
 }
 
-/// The slots that may have changes of keys with `hash`. Endless: the caller stops at a vacant slot.
+/// Returns the probe sequence for `hash`. It is infinite, so the caller must stop at a vacant slot.
 fn search(slots: &[u32], hash: KeyHash) -> impl Iterator<Item = usize> + use<> {
     let mask = slots.len() - 1;
     (hash.tag().bits() as usize..).map(move |slot| slot & mask)

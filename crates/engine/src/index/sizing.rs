@@ -1,7 +1,11 @@
-//! The number of buckets in a table.
+//! Chooses the number of buckets in each table.
 //!
-//! Each table has its own series of sizes. Every size is a quarter larger than the one before. The
-//! series of table 1024 starts a quarter of a step after that of table 0, and so on:
+//! Keys are spread evenly over the tables. If all tables used the same sizes, they would all grow
+//! at nearly the same time, leaving a fifth of the memory empty right afterward.
+//!
+//! Instead, each table has its own series of sizes, each 25 % larger than the previous one, and the
+//! series are staggered. For example, that of table 1024 starts a quarter of a step after that of
+//! table 0:
 //!
 //! ```text
 //! table    0   100   125   156   195   244 …
@@ -10,43 +14,42 @@
 //! table 3072      118   148   185   231   289 …
 //! ```
 //!
-//! Keys are spread evenly over the tables. With one series for all, the tables would grow at nearly
-//! the same number of keys, and just after that a fifth of the memory would be empty. With
-//! different series, the whole index is always about three quarters full, like an average table.
+//! As a result, the index as a whole is always about three quarters full, like an average table.
 
 use super::bucket::SLOTS;
 use super::hash::TableNumber;
 
-/// The ratio of two successive sizes.
+/// The growth factor between successive table sizes.
 const FACTOR: f64 = 1.25;
 
-/// Maximum number of entries and DELETED slots in an array of `buckets` buckets: 85 % of the slots.
-/// So some slot is always EMPTY.
+/// Returns the maximum number of entries plus DELETED slots in an array of `buckets` buckets. The
+/// limit is 85 % of the slots, so at least one slot is always EMPTY.
 pub const fn capacity(buckets: usize) -> usize {
     buckets * SLOTS * 17 / 20
 }
 
-/// Whether less than 40 % of the slots have an entry, so that the table should shrink.
+/// Returns whether fewer than 40 % of the slots are occupied, in which case the table should
+/// shrink.
 pub fn is_sparse(buckets: usize, entries: usize) -> bool {
     buckets > 1 && entries < buckets * SLOTS * 2 / 5
 }
 
-/// The series of sizes of one table.
+/// The series of sizes through which one table grows and shrinks.
 #[derive(Clone, Copy)]
 pub struct Sizing {
-    /// The start of the series within a step: 0 to 1.
+    /// The offset of this table's size series, as a fraction of one growth step.
     phase: f64,
 }
 
 impl Sizing {
-    /// The sizes of table `number`.
+    /// Returns the size series for table `number`.
     pub fn of(number: TableNumber) -> Sizing {
         Sizing { phase: number.get() as f64 / TableNumber::COUNT as f64 }
     }
 
-    /// The smallest size in the series that holds `entries`.
+    /// Returns the smallest bucket count in the series that can hold `entries`.
     pub fn to_hold(self, entries: usize) -> usize {
-        // May be one too small, as `capacity` rounds down.
+        // This estimate may be one too small, because `capacity` rounds down.
         let mut least = (entries * 20).div_ceil(SLOTS * 17).max(1);
         while capacity(least) < entries {
             least += 1;
@@ -54,14 +57,14 @@ impl Sizing {
         if least == 1 {
             return 1;
         }
-        // The first step of the series that is large enough after rounding up.
+        // Find the first size in the series that is large enough after rounding up.
         let step = (((least - 1) as f64).ln() / FACTOR.ln() - self.phase).floor() + 1.0;
         let buckets = FACTOR.powf(step + self.phase).ceil() as usize;
         buckets.max(least)
     }
 
-    /// As [`to_hold`](Self::to_hold), but with room for a sixteenth more entries, so that the next
-    /// rebuild does not follow soon.
+    /// Returns a bucket count like [`to_hold`](Self::to_hold), but with a sixteenth of headroom so
+    /// that the table is not rebuilt again soon.
     pub fn to_hold_and_grow(self, entries: usize) -> usize {
         self.to_hold(entries + entries / 16 + 1)
     }

@@ -1,4 +1,5 @@
-//! The atomics of the index: those of the standard library, or loom's during model checking.
+//! Selects the atomics that the index uses: the standard library's normally, and loom's during
+//! model checking.
 
 #[cfg(all(test, loom))]
 pub use loom::sync::atomic::{AtomicU64, Ordering, fence};

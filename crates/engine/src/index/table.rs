@@ -1,5 +1,5 @@
-//! A table of the index. Its array is replaced by a larger or smaller one when it is too full or
-//! too empty.
+//! A resizable hash table, which replaces its bucket array when that becomes too full or too
+//! sparse.
 //!
 //! ```text
 //!            ┌ published ┐    the next array is filled before readers can see it:
@@ -7,15 +7,15 @@
 //!            └───────────┘
 //! ```
 //!
-//! A reader may still search the old array after the writer has published the new one. It then sees
-//! the table at the moment of the replacement, which was during its search. So its result was
-//! correct at some moment of the search.
+//! A reader may still be searching the old array after the writer has published the new one. It
+//! then sees the table as of the replacement. Because the replacement happened during its search,
+//! the result is still linearizable.
 //!
 //! # Invariants
-//! * The array has `live` entries and `deleted` DELETED slots. Together they do not exceed its
-//!   [`capacity`], so some slot is EMPTY.
-//! * No two slots have the same entry, because a location belongs to one record of one key.
-//! * A table that never had an entry has no array. An emptied table keeps one or two buckets.
+//! - The array contains `live` entries and `deleted` DELETED slots. Their sum does not exceed its
+//!   [`capacity`], so at least one slot is EMPTY.
+//! - No two slots hold the same entry, because a location identifies one record of one key.
+//! - A table that has never held an entry has no array. An emptied table keeps one or two buckets.
 
 use super::array::Array;
 use super::bucket::Vacancy;
@@ -25,12 +25,13 @@ use super::sizing::{Sizing, capacity, is_sparse};
 use crate::ids::Location;
 use crate::reclaim::{Guard, Published};
 
-/// The part that readers use.
+/// The part of a hash table that is shared with readers.
 pub struct Table {
     array: Published<Array>,
 }
 
-/// The writer's part. Only the writer calls methods that take it.
+/// The occupancy counters of a table, which the writer owns. Only the writer can call methods that
+/// take them.
 #[derive(Clone, Default)]
 pub struct Counts {
     live: u32,
@@ -38,7 +39,7 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// Number of entries.
+    /// Returns the number of entries in the table.
     pub fn live(&self) -> usize {
         self.live as usize
     }
@@ -75,24 +76,25 @@ impl Table {
         }
     }
 
-    /// The current array, for its marks.
+    /// Returns the current bucket array, which provides access to the marks.
     #[inline]
     pub fn array<'g>(&'g self, guard: &'g Guard) -> Option<&'g Array> {
         self.array.load(guard)
     }
 
-    /// Whether the table has exactly this entry.
+    /// Returns whether the table contains `entry`, matching both its tag and its location.
     #[inline]
     pub fn contains(&self, guard: &Guard, entry: Entry) -> bool {
         self.array.load(guard).is_some_and(|array| array.locate(entry).is_some())
     }
 
-    /// All entries, nearly sorted by tag. Consistent if no writer is active.
+    /// Iterates over all entries in approximate tag order. The result is only consistent if no
+    /// writer is active.
     pub fn entries<'g>(&'g self, guard: &'g Guard) -> impl Iterator<Item = Entry> + use<'g> {
         self.array.load(guard).into_iter().flat_map(Array::entries)
     }
 
-    /// Adds `entry`, whose key is not in the table.
+    /// Inserts `entry`, whose key must not already be in the table.
     #[inline]
     pub fn insert(&self, counts: &mut Counts, sizing: Sizing, guard: &mut Guard, entry: Entry) {
         debug_assert!(!self.contains(guard, entry));
@@ -107,7 +109,8 @@ impl Table {
         counts.live = counts.live.checked_add(1).expect("a table has fewer keys than bytes");
     }
 
-    /// Replaces `old` by `new`, which has the same tag. False if `old` is not in the table.
+    /// Replaces `old` with `new`, which must have the same tag. Returns `false` if `old` is not in
+    /// the table.
     #[inline]
     pub fn replace(&self, guard: &Guard, old: Entry, new: Entry) -> bool {
         assert_eq!(old.tag(), new.tag(), "an entry of another key would not be found there");
@@ -116,7 +119,7 @@ impl Table {
         place.map(|place| place.put(new)).is_some()
     }
 
-    /// Removes `entry`. False if it is not in the table.
+    /// Removes `entry`. Returns `false` if it is not in the table.
     pub fn remove(
         &self,
         counts: &mut Counts,
@@ -141,7 +144,7 @@ impl Table {
         true
     }
 
-    /// An array of `entries`, without room for more.
+    /// Builds the smallest array that holds `entries`, or returns `None` if there are none.
     pub fn array_of(
         sizing: Sizing,
         entries: impl ExactSizeIterator<Item = Entry>,
@@ -154,7 +157,7 @@ impl Table {
         })
     }
 
-    /// Removes all entries. Returns the array with them, which no longer changes.
+    /// Removes all entries. Returns the old array, which is no longer modified.
     pub fn clear<'g>(&'g self, counts: &mut Counts, guard: &'g Guard) -> Option<&'g Array> {
         let array = self.array.load(guard);
         *counts = Counts::default();

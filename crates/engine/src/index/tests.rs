@@ -1,5 +1,5 @@
-//! The index as its users see it: here alone; below against a model, by many threads at once, and
-//! weighed.
+//! Tests the index through its public methods. The submodules compare it with a model, use it
+//! concurrently, and measure its memory usage.
 
 mod memory;
 mod model;
@@ -20,7 +20,7 @@ fn hash(table: usize, tag: u64) -> KeyHash {
     KeyHash::from_parts(table, Tag::from_low_bits(tag))
 }
 
-/// The first candidate.
+/// Returns the first location whose tag matches `hash`.
 fn any(index: &Index, hash: KeyHash) -> Option<Location> {
     let accept = |_| Ok::<_, Infallible>(true);
     index.find(&pin(), hash, accept).unwrap()

@@ -1,26 +1,30 @@
-//! Blind writes: a set does not wait for the old record of its key, if the log exceeds memory.
+//! Blind writes, which overwrite a key without reading its old record when the log does not fit in
+//! memory.
+//!
+//! The index holds only 36 bits of each key's hash, so an overwrite would normally read the old
+//! record to confirm that it belongs to the same key, which may mean waiting for the disk. A blind
+//! write skips that read and keeps the old entry as [displaced](crate::index::Displaced) until its
+//! record is *verified*. Verification runs later and in log order, so that a few large reads cover
+//! many records.
 //!
 //! ```text
 //!  set ─▶ one entry has the tag ─▶ displace it ····· later, in the order of the log ─▶ read its key
 //!                                                      the same key: stale bytes ◀─┴─▶ another: restore
 //! ```
 //!
-//! The index knows only 36 bits of a hash. So it keeps the [displaced](crate::index::Displaced)
-//! entry until its record is *verified*. Many records are verified with few large reads.
-//!
-//! | who | displaced entries |
+//! | operation | handling of displaced entries |
 //! |---|---|
-//! | reads and writes of a key; scans; iteration | search them too |
-//! | counts; iteration of a snapshot; clearing during a snapshot | verify all first, while no more are displaced |
-//! | compaction | verifies those of each stretch of its segment first; no more of that stretch are displaced |
-//! | scrubs and scans of shards | verify those of a segment in which they find corruption |
-//! | checkpoints | contain them |
-//! | removal of expired keys; eviction; random keys | find them once they are restored |
+//! | key reads and writes, scans, iteration | search them in addition to the tables |
+//! | counting, iterating over a snapshot, clearing while a snapshot exists | pause displacement and verify all of them first |
+//! | compaction | verifies those in each chunk of its segment first, and stops further displacement in that chunk |
+//! | scrubs and shard scans | verify those in any segment where they find corruption |
+//! | checkpoints | store them |
+//! | expiry, eviction, random keys | see them only once they are restored |
 //!
 //! # Invariants
-//! - A displaced record is not rewritten. Its segment is not truncated or removed.
+//! - A displaced record is not rewritten, and its segment is neither truncated nor removed.
 //! - A displaced record is a `Set`, so it refers to no other record.
-//! - An entry stays displaced while its key cannot be read. Nothing is guessed.
+//! - An entry stays displaced as long as its key cannot be read. Its owner is never guessed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,33 +39,36 @@ use crate::log::read_ahead::ReadAhead;
 use crate::log::{Segment, Segments};
 use crate::reclaim::{Guard, pin};
 
-/// Displaced entries may use this fraction of the memory budget.
+/// Displaced entries may use up to the memory budget divided by this value.
 const SHARE_OF_BUDGET: u64 = 8;
-/// Memory in bytes that they may use with any budget.
+/// Bytes of memory that displaced entries may use, however small the memory budget is.
 const LEAST_MEMORY: u64 = 1 << 20;
-/// Maximum distance in bytes between two records that are verified with one request. A disk that
-/// limits requests charges the same for a large one.
+/// Maximum distance in bytes between two records that are verified with one disk request. On an
+/// IOPS-limited disk, a large request costs the same as a small one.
 const MAX_DISTANCE: u64 = 64 << 10;
-/// A stretch of a rewrite is this fraction of the memory budget, so that the page cache can keep it.
+/// Compaction processes a segment in chunks of the memory budget divided by this value, so that
+/// each chunk stays in the page cache.
 const STRETCH_OF_BUDGET: u64 = 32;
-/// Bytes of a stretch with any budget.
+/// Minimum size in bytes of a compaction chunk, regardless of the memory budget.
 const SHORTEST_STRETCH: u64 = 1 << 20;
-/// Bytes after a stretch that are read ahead, so that sets seldom wait when the next one begins.
+/// Number of bytes read ahead beyond the current chunk, so that writes rarely wait when the next
+/// chunk begins.
 const AHEAD_OF_STRETCH: usize = 4 << 20;
 
-/// The memory of the displaced entries of all indexes.
+/// Tracks the memory used by the displaced entries of all indexes.
 #[derive(Debug, Default)]
 pub struct Backlog {
     pub bytes: Arc<AtomicU64>,
 }
 
 impl Backlog {
-    /// Maximum memory in bytes. Writes in flight may exceed it.
+    /// Returns the memory limit for displaced entries in bytes. Writes in flight may exceed it.
     pub fn limit(segments: &Segments) -> u64 {
         (segments.memory.bytes() / SHARE_OF_BUDGET).max(LEAST_MEMORY)
     }
 
-    /// An upper bound of the memory in bytes, while the budget stays the same.
+    /// Returns an upper bound in bytes on the memory that displaced entries can use under the
+    /// current budget.
     pub fn max_bytes(&self, segments: &Segments) -> u64 {
         let more = if segments.memory.is_exceeded() { Backlog::limit(segments) } else { 0 };
         self.bytes.load(Ordering::Relaxed) + more
@@ -71,7 +78,8 @@ impl Backlog {
         self.bytes.load(Ordering::Relaxed) == 0
     }
 
-    /// Whether verification should begin. The rest of the memory is for writes during it.
+    /// Returns whether verification should start. The threshold leaves room for writes that arrive
+    /// while it runs.
     pub fn is_large(&self, segments: &Segments) -> bool {
         self.bytes.load(Ordering::Relaxed) >= Backlog::limit(segments) / 4 * 3
     }
@@ -81,8 +89,8 @@ impl Backlog {
     }
 }
 
-/// The record that a set of `key` may replace without reading it, with its segment. This is a hint,
-/// unless the caller has locked the index.
+/// Returns the segment and location of the record that a write of `key` may replace without reading
+/// it. The result is only a hint unless the caller holds the index lock.
 pub fn displaceable<'g>(
     segments: &'g Segments,
     keyspace: &KeyspaceState,
@@ -96,8 +104,8 @@ pub fn displaceable<'g>(
     (!must_be_read).then_some((segment, location))
 }
 
-/// Removes the records from `locations` that are displaced and stale, or whose keys cannot be read.
-/// Returns the errors of the latter. The thread has been pinned since both lists were taken.
+/// Removes displaced records from `locations` if they are stale or their keys are unreadable, and
+/// returns the read errors. The thread must have stayed pinned since both lists were obtained.
 pub fn omit_stale(
     segments: &Segments,
     locations: &mut Vec<Location>,
@@ -117,35 +125,36 @@ pub fn omit_stale(
     errors
 }
 
-/// The length of a displaced record, if it has the key that displaced it.
+/// Returns the length of a displaced record if it belongs to the displacing key, which makes it
+/// stale.
 fn stale_length(segments: &Segments, displaced: &Displaced, guard: &Guard) -> Result<Option<u64>> {
     let location = displaced.entry.location();
     let segment = segments.get(location, guard).expect("a displaced entry keeps its segment");
     Ok(segment.match_key(guard, location.offset(), &displaced.by)?.map(|found| found.length))
 }
 
-/// Verifies the entries of all keyspaces that were displaced before this call.
+/// Verifies every entry, in all keyspaces, that was displaced before this call.
 ///
 /// # Errors
-/// If the key of a record cannot be read. All other entries are verified.
+/// Fails if the key of a record cannot be read. All other entries are still verified.
 pub fn verify_all(segments: &Segments, keyspaces: &Keyspaces) -> Result<()> {
     verify(segments, keyspaces.all().iter().map(|keyspace| &**keyspace), |_| true)
 }
 
-/// Verifies all entries if they need much memory.
+/// Verifies all displaced entries if their memory usage is approaching its limit.
 pub fn verify_if_due(segments: &Segments, keyspaces: &Keyspaces) {
     if keyspaces.backlog.is_large(segments) {
-        // A scrub reports unreadable records.
+        // Ignore unreadable records here, because scrubbing reports them.
         let _ = verify_all(segments, keyspaces);
     }
 }
 
-/// As [`verify_all`], for one keyspace.
+/// Verifies the displaced entries of one keyspace. See [`verify_all`].
 pub fn verify_keyspace(segments: &Segments, keyspace: &KeyspaceState) -> Result<()> {
     verify(segments, [keyspace].into_iter(), |_| true)
 }
 
-/// As [`verify_all`], for one segment.
+/// Verifies the displaced entries that point into one segment. See [`verify_all`].
 pub fn verify_segment(segments: &Segments, keyspaces: &Keyspaces, segment: &Segment) -> Result<()> {
     verify_before(segments, keyspaces, segment, u64::MAX)
 }
@@ -160,8 +169,9 @@ fn verify_before(
     verify(segments, keyspaces.all().iter().map(|keyspace| &**keyspace), is_wanted)
 }
 
-/// Verifies the entries of a keyspace, so that its index has all keys until the result is dropped.
-/// Unreadable records count as stale meanwhile.
+/// Pauses displacement and verifies a keyspace's displaced entries, so that its tables contain
+/// every key until the returned guard is dropped. Unreadable records are treated as stale during
+/// that time.
 pub fn complete<'k>(segments: &Segments, keyspace: &'k KeyspaceState) -> Option<Pause<'k>> {
     let KeyIndex::Hashed(index) = &keyspace.index else { return None };
     let pause = index.pause();
@@ -169,7 +179,8 @@ pub fn complete<'k>(segments: &Segments, keyspace: &'k KeyspaceState) -> Option<
     Some(pause)
 }
 
-/// Number of keys in a keyspace. Reads the records of its displaced entries.
+/// Returns the exact number of keys in a keyspace, reading the records of displaced entries if
+/// necessary.
 pub fn len(segments: &Segments, keyspace: &KeyspaceState) -> u64 {
     keyspace.index.exact_len().unwrap_or_else(|| {
         let _pause = complete(segments, keyspace);
@@ -177,7 +188,8 @@ pub fn len(segments: &Segments, keyspace: &KeyspaceState) -> u64 {
     })
 }
 
-/// While this exists, no entry is displaced in the stretches of a segment that it has reached.
+/// A guard that prevents entries from being displaced in the chunks of a segment that compaction
+/// has reached.
 ///
 /// ```text
 ///  │ copied │ copied │ in the page cache │ sets are still blind         │
@@ -190,10 +202,11 @@ pub struct Rewriting<'a> {
 }
 
 impl<'a> Rewriting<'a> {
-    /// Reaches the first stretch. The caller holds the maintenance lock.
+    /// Starts a rewrite by verifying the segment's first chunk. The caller must hold the
+    /// maintenance lock.
     ///
     /// # Errors
-    /// As [`verify_all`].
+    /// Fails in the same cases as [`verify_all`].
     pub fn begin(
         segments: &'a Segments,
         keyspaces: &'a Keyspaces,
@@ -205,10 +218,11 @@ impl<'a> Rewriting<'a> {
         Ok(rewriting)
     }
 
-    /// Verifies the entries up to `offset` and of a stretch after it, unless it was reached before.
+    /// Extends the guarded range to one chunk beyond `offset` and verifies its displaced entries,
+    /// unless `offset` is already covered.
     ///
     /// # Errors
-    /// As [`verify_all`]. The rewrite must then end.
+    /// Fails in the same cases as [`verify_all`], after which the rewrite must be abandoned.
     pub fn reach(&self, offset: u64) -> Result<()> {
         let Rewriting { segments, keyspaces, segment } = *self;
         if segment.is_being_rewritten_at(offset) {
@@ -263,7 +277,7 @@ fn verify_entry(
     entry: Entry,
 ) -> Result<()> {
     let guard = pin();
-    // Another thread may have verified it. Then its segment may be gone.
+    // Another thread may already have verified the entry, in which case its segment may be gone.
     let Some(displaced) = index.displaced(table, entry) else { return Ok(()) };
     match Waiting::regardless(|| stale_length(segments, &displaced, &guard)) {
         Ok(Some(length)) => {

@@ -1,4 +1,4 @@
-//! The list of keyspaces, part of the manifest.
+//! The keyspace catalog, which is stored in the manifest.
 //!
 //! ```text
 //!  +-----------+  each:  +--------+------+--------+-------------+-----------------+
@@ -7,16 +7,18 @@
 //!                        +--------+------+--------+-------------+-----------------+
 //! ```
 //!
-//! `removed` is a sequence: records of the keyspace up to it were removed when it was created,
-//! cleared or dropped. They may still be in the log. A dropped keyspace has no name, and none of
-//! its records is valid. The [`removed_ranges`](super::removed_ranges) follow the list, if a range
-//! was ever removed. An empty list that nothing follows is omitted. If `kind` has its highest bit,
-//! the [`types`](super::types) follow the name.
+//! `removed` is the sequence number at which the keyspace was last created, cleared or dropped. Its
+//! records up to that number are invalid, although they may still be in the log. A dropped keyspace
+//! has an empty name and no valid records.
+//!
+//! If the highest bit of `kind` is set, the [`types`](super::types) follow the name. If any range
+//! has ever been removed, the [`removed_ranges`](super::removed_ranges) follow the list. An empty
+//! list with nothing after it is omitted entirely.
 //!
 //! # Invariants
-//! - A number is used again only after no segment can have a record of the dropped keyspace.
-//! - Names are unique. The default keyspace has number 0, and is in the list only if it was cleared
-//!   or renamed, or got types.
+//! - A keyspace number is reused only once no segment can contain a record of the dropped keyspace.
+//! - Names are unique. The default keyspace has number 0, and is listed only if it has been
+//!   cleared, renamed or assigned types.
 
 use std::collections::BTreeMap;
 
@@ -33,17 +35,17 @@ pub const DEFAULT_NAME: &str = "default";
 const ENTRY_LENGTH: usize = 12;
 const HAS_TYPES: u8 = 0x80;
 
-/// The first number for a keyspace whose creator wants none. Servers want the lower ones for their
-/// databases, perhaps in a store that had keyspaces before.
+/// The first automatically assigned keyspace number. Lower numbers are left for a server's
+/// databases, which may be added to a store that already has keyspaces.
 const FIRST_CHOSEN: u16 = 1 << 14;
 
-/// How a keyspace finds its keys. Fixed when the keyspace is created.
+/// The type of index that a keyspace uses. It is fixed when the keyspace is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KeyspaceKind {
-    /// By the hash of the key. Keys have no order.
+    /// Keys are stored in a hash index and have no defined order.
     Hashed = 1,
-    /// By a tree. Keys are in the order of their bytes.
+    /// Keys are stored in a tree, sorted by their bytes.
     Ordered = 2,
 }
 
@@ -56,17 +58,17 @@ impl std::fmt::Display for KeyspaceKind {
     }
 }
 
-/// A keyspace in the list.
+/// The persistent description of one keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CatalogEntry {
     pub kind: KeyspaceKind,
-    /// `None` if it was dropped.
+    /// The name of the keyspace, or `None` if it has been dropped.
     pub name: Option<String>,
-    /// Records up to this sequence were removed.
+    /// The sequence number up to which the keyspace's records have been invalidated.
     pub removed: Sequence,
 }
 
-/// All keyspaces, by number.
+/// The persistent list of a store's keyspaces, keyed by number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Catalog {
     entries: BTreeMap<KeyspaceNumber, CatalogEntry>,
@@ -75,18 +77,19 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// The keyspaces that exist, except for a default keyspace that is not in the list.
+    /// Iterates over the keyspaces that have not been dropped. The default keyspace is included
+    /// only if it has a catalog entry.
     pub fn existing(&self) -> impl Iterator<Item = (KeyspaceNumber, &CatalogEntry)> {
         let existing = self.entries.iter().filter(|(_, entry)| entry.name.is_some());
         existing.map(|(number, entry)| (*number, entry))
     }
 
-    /// Whether a record may have this number.
+    /// Returns whether `number` is a keyspace number that records in the log may carry.
     pub fn knows(&self, number: KeyspaceNumber) -> bool {
         number == KeyspaceNumber::DEFAULT || self.entries.contains_key(&number)
     }
 
-    /// The keyspace with this name.
+    /// Looks up a keyspace by name, and returns its number and kind.
     pub fn find(&self, name: &str) -> Option<(KeyspaceNumber, KeyspaceKind)> {
         let known = self.existing().find(|(_, entry)| entry.name.as_deref() == Some(name));
         let is_default =
@@ -95,7 +98,7 @@ impl Catalog {
         known.map(|(number, entry)| (number, entry.kind)).or_else(default)
     }
 
-    /// The name of a keyspace. `None` if it was dropped.
+    /// Returns the name of a keyspace, or `None` if it has been dropped.
     pub fn name(&self, number: KeyspaceNumber) -> Option<String> {
         match self.entries.get(&number) {
             Some(entry) => entry.name.clone(),
@@ -108,7 +111,7 @@ impl Catalog {
     }
 
     pub fn set_types(&mut self, number: KeyspaceNumber, types: Option<KeyspaceTypes>) {
-        // Adds the default keyspace to the list.
+        // Ensure that the keyspace has a catalog entry, which the default keyspace initially lacks.
         self.entry(number);
         match types {
             Some(types) => self.types.insert(number, types),
@@ -116,10 +119,11 @@ impl Catalog {
         };
     }
 
-    /// Adds a keyspace that has no records up to sequence `last`.
+    /// Adds a keyspace in which only records after sequence number `last` are valid.
     ///
     /// # Errors
-    /// [`Error::TooLarge`] for a bad name, [`Error::TooManyKeyspaces`] if `number` is `None`.
+    /// Returns [`Error::TooLarge`] if the name is empty or too long, and
+    /// [`Error::TooManyKeyspaces`] if `number` is `None`.
     pub fn create(
         &mut self,
         name: &str,
@@ -142,40 +146,41 @@ impl Catalog {
         Ok(number)
     }
 
-    /// A number that no keyspace has, and that `is_free`.
+    /// Returns a keyspace number that is not in the catalog and satisfies `is_free`.
     pub fn free_number(&self, is_free: impl Fn(KeyspaceNumber) -> bool) -> Option<KeyspaceNumber> {
         let numbers = (FIRST_CHOSEN..=MAX_KEYSPACES as u16).chain(1..FIRST_CHOSEN);
         let mut numbers = numbers.map(KeyspaceNumber);
         numbers.find(|number| is_free(*number) && !self.entries.contains_key(number))
     }
 
-    /// Removes all records of a keyspace up to sequence `last`.
+    /// Invalidates all records of a keyspace up to sequence number `last`.
     pub fn clear(&mut self, number: KeyspaceNumber, last: Sequence) {
         self.entry(number).removed = last;
         self.removed_ranges.clear(number);
     }
 
-    /// Removes all records of a range up to sequence `last`, in an ordered keyspace.
+    /// Invalidates the records in a key range of an ordered keyspace, up to sequence number `last`.
     pub fn remove_range(&mut self, number: KeyspaceNumber, span: &Span, last: Sequence) {
         self.removed_ranges.add(number, span, last);
     }
 
-    /// Whether the list of removed ranges is shorter than its limit.
+    /// Returns whether the list of removed ranges is below its size limit.
     pub fn has_room_for_range(&self) -> bool {
         self.removed_ranges.length() < MAX_REMOVED_RANGES_LENGTH
     }
 
-    /// The ranges that were removed from a keyspace.
+    /// Returns the key ranges that have been removed from a keyspace.
     pub fn removed_ranges(&self, number: KeyspaceNumber) -> RemovedRanges {
         self.removed_ranges.of(number)
     }
 
-    /// How many ranges were ever removed from any keyspace.
+    /// Returns the total number of range removals ever made, across all keyspaces.
     pub fn removals(&self) -> u64 {
         self.removed_ranges.removals()
     }
 
-    /// Drops a keyspace whose last record has at most the sequence `last`.
+    /// Marks a keyspace as dropped. `last` is an upper bound on the sequence numbers of its
+    /// records.
     pub fn mark_dropped(&mut self, number: KeyspaceNumber, last: Sequence) {
         let entry = self.entry(number);
         (entry.name, entry.removed) = (None, last);
@@ -190,11 +195,11 @@ impl Catalog {
         self.entry(one).name = name;
     }
 
-    /// Forgets dropped keyspaces and removed ranges that have no record in any segment. `oldest` is
-    /// the lowest `born` of all segments.
+    /// Discards dropped keyspaces and removed ranges whose records can no longer be in any segment.
+    /// `oldest` is the lowest `born` sequence number of all segments.
     pub fn forget_removed(&mut self, oldest: Sequence) {
-        // Compaction may just have copied a record of the keyspace to a segment that was born right
-        // after the last write.
+        // Allow one extra sequence number, because compaction may just have copied a record into a
+        // segment created right after the last write.
         let may_have_records = |removed: Sequence| oldest <= removed.next();
         self.entries.retain(|_, entry| entry.name.is_some() || may_have_records(entry.removed));
         self.removed_ranges.retain(may_have_records);
@@ -230,10 +235,10 @@ impl Catalog {
         }
     }
 
-    /// Decodes a list that fills all of `bytes`, with removed ranges behind it or without.
+    /// Decodes a catalog, optionally followed by removed ranges, that occupies all of `bytes`.
     ///
     /// # Errors
-    /// What is wrong with the list.
+    /// Returns a description of the problem if the encoding is malformed.
     pub fn decode(bytes: &[u8]) -> std::result::Result<Catalog, &'static str> {
         const SHORT: &str = "the list of keyspaces has a wrong length";
         if bytes.is_empty() {

@@ -1,7 +1,7 @@
-//! Detects that the next records of a keyspace are not in memory, so that they are read ahead.
+//! Detects when a scan reaches records that are not in memory, so that they can be read ahead.
 //!
-//! Each lookup in the page cache is a system call. So only some records are looked up, and a miss
-//! also counts for the records after them:
+//! Probing the page cache costs a system call, so only a sample of the records is probed. A single
+//! miss enables read-ahead for the records that follow:
 //!
 //! ```text
 //!  looked up    ▪ . . . ▪ . . . ▪ . . . ▪ . . . ▪ . . .
@@ -9,37 +9,39 @@
 //!  read ahead           ├───────── 1024 records ─────────▶
 //! ```
 //!
-//! `SCAN` reads 10 records at a time, so it looks up only one. Without the second rule, a hit there
-//! would mean that it waits for the pages of the others one after the other.
+//! This matters because `SCAN` reads 10 records at a time and therefore probes only one. If earlier
+//! misses were forgotten, a lucky hit would make it wait for the pages of the other records one by
+//! one.
 //!
-//! After many hits in a row, the keyspace is probably in memory. Then far fewer records are looked
-//! up, until the next miss.
+//! After many consecutive hits, the keyspace is probably in memory, so probes become much rarer
+//! until the next miss.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// One record in this many is looked up.
+/// The page cache is probed once per this many records.
 const RECORDS_PER_LOOKUP: usize = 16;
-/// One record in this many is looked up after [`MANY_HITS`].
+/// After [`MANY_HITS`] consecutive hits, the page cache is probed only once per this many records.
 const RECORDS_PER_RARE_LOOKUP: usize = 256;
-/// Number of hits in a row after which a miss is unlikely.
+/// Number of consecutive page cache hits after which the keyspace is assumed to be in memory.
 const MANY_HITS: usize = 1024;
-/// Number of records that are read ahead after a miss, even if lookups hit.
+/// Number of records that are read ahead after a page cache miss, even if later probes hit.
 const RECORDS_AFTER_MISS: usize = 1024;
 
-/// What the last lookups in a keyspace have found.
+/// Tracks recent page cache hits and misses in a keyspace, to decide when to read ahead.
 #[derive(Debug, Default)]
 pub struct ColdRecords {
-    /// Number of records that are still read ahead because of the last miss. Only a hint: threads
-    /// may overwrite each other's changes.
+    /// Number of records still to be read ahead because of the last miss. It is approximate,
+    /// because threads may overwrite each other's updates.
     left: AtomicUsize,
-    /// Number of hits since the last miss, up to about [`MANY_HITS`]. Also only a hint.
+    /// Approximate number of hits since the last miss, capped at about [`MANY_HITS`].
     hits: AtomicUsize,
-    /// Number of records since the last rare lookup. Also only a hint.
+    /// Approximate number of records since the last probe, while the keyspace is assumed to be in
+    /// memory.
     skipped: AtomicUsize,
 }
 
 impl ColdRecords {
-    /// Whether to read `next` ahead, the records that are needed next.
+    /// Returns whether the upcoming records in `next` should be read ahead.
     pub fn expects<T>(&self, next: &[T], is_resident: impl FnMut(&T) -> bool) -> bool {
         let hits = self.hits.load(Ordering::Relaxed);
         let is_warm = hits >= MANY_HITS;

@@ -1,12 +1,12 @@
-//! The index of a keyspace: by hash, or in the order of the keys.
+//! A common interface to the hashed and ordered indexes of keyspaces.
 
 use crate::ids::Location;
 use crate::index::{Index, IndexWriter, KeyHash, TableNumber};
 use crate::ordered::{Batch, Records, Target, Tree, View};
 use crate::reclaim::{Guard, pin};
 
-/// Finds the newest record of a key. Callers pass a key with its hash, as each kind needs one of
-/// them.
+/// Maps keys to their newest records. Methods take both a key and its hash, because the ordered
+/// index needs the key and the hash index needs the hash.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "a box would slow down each lookup")]
 pub enum KeyIndex {
@@ -14,18 +14,18 @@ pub enum KeyIndex {
     Ordered(Tree),
 }
 
-/// An index that no other thread changes meanwhile.
+/// Exclusive write access to an index of either kind.
 pub enum IndexLock<'a> {
     Hashed(IndexWriter<'a>),
     Ordered(Batch<'a>),
 }
 
 impl KeyIndex {
-    /// Finds the location of the record of a key. Calls `confirm` for each location that may be the
-    /// right one, until it returns `Ok(true)`.
+    /// Finds the record of a key by calling `confirm` for each candidate location until it returns
+    /// `Ok(true)`.
     ///
     /// # Errors
-    /// The first error of `confirm`, unless it accepts another location.
+    /// Returns the first error from `confirm` if no location is accepted.
     #[inline]
     pub fn find<E>(
         &self,
@@ -40,7 +40,7 @@ impl KeyIndex {
         }
     }
 
-    /// Whether the newest record of `key` is at `location`. Reads no record.
+    /// Returns whether `location` holds the newest record of `key`, without reading any record.
     #[inline]
     pub fn contains(&self, guard: &Guard, hash: KeyHash, key: &[u8], location: Location) -> bool {
         match self {
@@ -49,7 +49,7 @@ impl KeyIndex {
         }
     }
 
-    /// Starts to load the bucket of a key into the CPU cache, if the index is hashed.
+    /// Prefetches a key's hash bucket into the CPU cache. This does nothing for an ordered index.
     #[inline]
     pub fn touch(&self, guard: &Guard, hash: KeyHash) {
         if let KeyIndex::Hashed(index) = self {
@@ -57,7 +57,8 @@ impl KeyIndex {
         }
     }
 
-    /// Number of keys. `None` if it depends on displaced entries.
+    /// Returns the number of keys, or `None` if it cannot be known without verifying displaced
+    /// entries.
     pub fn exact_len(&self) -> Option<u64> {
         match self {
             KeyIndex::Hashed(index) => index.exact_len(),
@@ -65,7 +66,7 @@ impl KeyIndex {
         }
     }
 
-    /// Number of displaced entries that were ever restored.
+    /// Returns the total number of displaced entries that have been restored.
     pub fn restored(&self) -> u64 {
         match self {
             KeyIndex::Hashed(index) => index.restored(),
@@ -73,7 +74,7 @@ impl KeyIndex {
         }
     }
 
-    /// Number of keys, without those whose entries are displaced.
+    /// Returns the number of keys, excluding those whose entries are displaced.
     pub fn len(&self) -> u64 {
         match self {
             KeyIndex::Hashed(index) => index.len(),
@@ -81,7 +82,7 @@ impl KeyIndex {
         }
     }
 
-    /// Number of keys that new writes may add.
+    /// Returns how many more keys new writes may add to the index.
     #[inline]
     pub fn room(&self) -> u64 {
         match self {
@@ -90,13 +91,14 @@ impl KeyIndex {
         }
     }
 
-    /// Whether the index can take no key, because even the reserve that writes leave is used up.
+    /// Returns whether the index cannot take any more keys, because even the headroom that new
+    /// writes leave is used up.
     #[inline]
     pub fn is_full(&self) -> bool {
         matches!(self, KeyIndex::Ordered(tree) if tree.is_full())
     }
 
-    /// Heap size in bytes.
+    /// Returns the heap usage of the index in bytes.
     pub fn bytes(&self) -> u64 {
         match self {
             KeyIndex::Hashed(index) => index.bytes(),
@@ -112,10 +114,10 @@ impl KeyIndex {
         }
     }
 
-    /// Adds a key that is not in the index.
+    /// Inserts a key, which must not already be in the index.
     ///
     /// # Errors
-    /// If a record that must be compared cannot be read.
+    /// Fails if a record needed for a key comparison cannot be read.
     pub fn insert<R: Records>(
         &self,
         hash: KeyHash,
@@ -134,7 +136,8 @@ impl KeyIndex {
         Ok(())
     }
 
-    /// Replaces the record of `key` at `old`, during recovery. Returns whether it was there.
+    /// Repoints `key` from `old` to `new` during recovery. Returns whether the key pointed to
+    /// `old`.
     pub fn replace(&self, hash: KeyHash, key: &[u8], old: Location, new: Target) -> bool {
         match self.lock() {
             IndexLock::Ordered(mut batch) => {
@@ -146,12 +149,13 @@ impl KeyIndex {
         }
     }
 
-    /// Removes `key` if its newest record is at `location`. Returns whether it was.
+    /// Removes `key` if its newest record is at `location`. Returns whether it was removed.
     pub fn remove(&self, hash: KeyHash, key: &[u8], location: Location) -> bool {
         self.remove_then(hash, key, location, || ())
     }
 
-    /// As [`remove`](KeyIndex::remove). Calls `then` after a removal, while the index is locked.
+    /// Removes a key like [`remove`](KeyIndex::remove) and, on success, calls `then` while the
+    /// index is still locked.
     pub fn remove_then(
         &self,
         hash: KeyHash,
@@ -169,8 +173,8 @@ impl KeyIndex {
         }
     }
 
-    /// The parts of which [`locations`](KeyIndex::locations) returns one at a time. An ordered
-    /// index has one.
+    /// Iterates over the partitions that can be passed to [`locations`](KeyIndex::locations). An
+    /// ordered index has only one.
     pub fn parts(&self) -> impl Iterator<Item = TableNumber> + use<> {
         let parts = match self {
             KeyIndex::Hashed(index) => index.tables().len(),
@@ -179,8 +183,8 @@ impl KeyIndex {
         TableNumber::all().step_by(TableNumber::COUNT / parts)
     }
 
-    /// The locations of all records in a part, including displaced ones, which may be stale. Writers
-    /// wait, briefly if the index is ordered.
+    /// Returns the locations of all records in a partition, including displaced ones, which may be
+    /// stale. This blocks writers, though only briefly for an ordered index.
     pub fn locations(&self, part: TableNumber) -> Vec<Location> {
         match self {
             KeyIndex::Hashed(index) => {
@@ -189,7 +193,8 @@ impl KeyIndex {
             }
             KeyIndex::Ordered(tree) => {
                 let guard = pin();
-                // A batch that is being published is complete once its writer is gone.
+                // Take the writer lock to wait until any batch in progress has been fully
+                // published.
                 let lock = tree.batch();
                 let view = tree.view(&guard);
                 drop(lock);
@@ -201,8 +206,8 @@ impl KeyIndex {
     }
 }
 
-/// Searches linearly, as there is nearly always one candidate. So an unreadable record of another
-/// key does no harm.
+/// Finds a key in an ordered index. Candidates are tried linearly, because there is nearly always
+/// just one, and this way an unreadable record of another key does no harm.
 pub fn find_in_order<E>(
     view: &View<'_>,
     key: &[u8],
@@ -211,7 +216,8 @@ pub fn find_in_order<E>(
     first_confirmed(view.candidates(key), confirm)
 }
 
-/// The first candidate that `confirm` accepts. An error counts only if it accepts none.
+/// Returns the first candidate that `confirm` accepts. An error is returned only if none is
+/// accepted.
 #[inline]
 pub fn first_confirmed<E>(
     candidates: impl Iterator<Item = Location>,
@@ -229,7 +235,7 @@ pub fn first_confirmed<E>(
 }
 
 impl IndexLock<'_> {
-    /// Whether the newest record of `key` is at `location`.
+    /// Returns whether `location` holds the newest record of `key`.
     pub fn contains(&self, hash: KeyHash, key: &[u8], location: Location) -> bool {
         match self {
             IndexLock::Hashed(index) => index.contains_key(hash, key, location),
@@ -237,8 +243,8 @@ impl IndexLock<'_> {
         }
     }
 
-    /// Replaces location `old` of `key` by `new`, at once. False if the newest record is not at
-    /// `old`.
+    /// Repoints `key` from `old` to `new`, with immediate effect for readers. Returns `false` if
+    /// its newest record is not at `old`.
     pub fn relocate(&mut self, hash: KeyHash, key: &[u8], old: Location, new: Location) -> bool {
         match self {
             IndexLock::Hashed(index) => {

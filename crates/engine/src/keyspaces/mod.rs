@@ -1,4 +1,4 @@
-//! The keyspaces of a store, each with an index of its own.
+//! The keyspaces of a store, which share one log but each have their own index.
 //!
 //! ```text
 //!  manifest ── catalog: names, numbers ──▶ Keyspaces ──┬─ 0  default ──▶ index
@@ -6,14 +6,14 @@
 //!  log ── each record has the number of its keyspace   └─ 2  users ────▶ index
 //! ```
 //!
-//! Clearing or dropping a keyspace writes the manifest and empties the index. It touches no record.
-//! Instead, records up to a certain sequence are no longer valid, see [`catalog`]. The same holds for
-//! a range of keys, see [`removed_ranges`].
+//! Clearing or dropping a keyspace does not touch its records. It empties the index and stores a
+//! sequence number in the manifest, which invalidates all of the keyspace's records up to that
+//! number (see [`catalog`]). Removing a range of keys works the same way (see [`removed_ranges`]).
 //!
 //! # Invariants
-//! - Keyspaces are created, cleared and dropped only by the holder of the appender.
-//! - The index has no record of the keyspace up to its `removed` sequence, or that of a removed range.
-//!   Writers of the index check this after they have locked it.
+//! - Keyspaces are created, cleared and dropped only while holding the appender lock.
+//! - An index never refers to a record at or below the keyspace's `removed` sequence number, or
+//!   that of a removed range containing its key. Writers check this after locking the index.
 
 pub mod blind;
 pub mod catalog;
@@ -39,17 +39,18 @@ use crate::log::Segments;
 use crate::ordered::{Records, Tree};
 use crate::reclaim::{Guard, Published, collect, pin};
 
-/// A keyspace that exists, or did.
+/// The in-memory state of a keyspace, which may since have been dropped.
 #[derive(Debug)]
 pub struct KeyspaceState {
     pub number: KeyspaceNumber,
     pub kind: KeyspaceKind,
     pub index: KeyIndex,
-    /// For records that are read in the order of the index.
+    /// Decides when a scan in index order should read records ahead.
     pub cold_records: ColdRecords,
     removed: AtomicU64,
     removed_ranges: RwLock<RemovedRanges>,
-    /// Records with later sequences are in none of the removed ranges.
+    /// The highest sequence number affected by any range removal, which lets newer records skip the
+    /// range check.
     last_in_ranges: AtomicU64,
 }
 
@@ -77,36 +78,37 @@ impl KeyspaceState {
         }
     }
 
-    /// Records up to this sequence are not valid.
+    /// Returns the sequence number up to which the keyspace's records have been invalidated.
     pub fn removed(&self) -> Sequence {
         Sequence(self.removed.load(Ordering::Acquire))
     }
 
-    /// Whether a record was removed together with the whole content, or with a range.
+    /// Returns whether a record was invalidated by clearing the keyspace or by removing a range.
     pub fn is_removed(&self, key: &[u8], sequence: Sequence) -> bool {
         sequence <= self.removed()
             || sequence.0 <= self.last_in_ranges.load(Ordering::Acquire)
                 && self.with_removed_ranges(|ranges| ranges.has_removed(key, sequence))
     }
 
-    /// Passes the ranges that were removed to `read`.
+    /// Calls `read` with the keyspace's removed key ranges.
     pub fn with_removed_ranges<T>(&self, read: impl FnOnce(&RemovedRanges) -> T) -> T {
         read(&self.removed_ranges.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Replaces the list of removed ranges. The caller has locked the index, and removes their keys
-    /// from it.
+    /// Replaces the list of removed ranges. The caller must hold the index lock and remove the
+    /// affected keys from the index.
     pub fn set_removed_ranges(&self, ranges: RemovedRanges) {
         let last = ranges.last();
         *self.removed_ranges.write().unwrap_or_else(PoisonError::into_inner) = ranges;
         self.last_in_ranges.store(last.0, Ordering::Release);
     }
 
-    /// Removes the keys of the ranges that were removed after number `removals`. Returns the
-    /// locations of their records.
+    /// Reapplies all range removals after the first `removals` to the index. Returns the record
+    /// locations of the removed keys.
     ///
     /// # Errors
-    /// If a record that is compared cannot be read. The index may then lack some of the keys.
+    /// Fails if a record needed for a key comparison cannot be read, in which case some keys may
+    /// already have been removed.
     pub fn remove_ranges_after<R: Records>(
         &self,
         removals: u64,
@@ -126,8 +128,8 @@ impl KeyspaceState {
         Ok(locations)
     }
 
-    /// Removes all keys, and returns the locations of their records. Later changes by records up to
-    /// sequence `last` must have no effect.
+    /// Removes all keys and returns their record locations. Records with sequence numbers up to
+    /// `last` must have no effect if they are applied afterward.
     pub fn clear<'g>(
         &'g self,
         last: Sequence,
@@ -140,7 +142,8 @@ impl KeyspaceState {
                 let _pause = index.pause();
                 let mut writer = index.writer();
                 if writer.has_snapshots() {
-                    // They get a copy of the tables, which must have all keys.
+                    // Snapshots receive a copy of the tables, which must contain every key, so
+                    // verify the displaced entries first.
                     drop(writer);
                     let _ = blind::verify_keyspace(segments, self);
                     writer = index.writer();
@@ -165,17 +168,17 @@ type Others = BTreeMap<KeyspaceNumber, Arc<KeyspaceState>>;
 /// All keyspaces of a store.
 #[derive(Debug)]
 pub struct Keyspaces {
-    /// Not in the map, so that finding it costs nothing.
+    /// The default keyspace, which is kept outside the map so that accessing it needs no lookup.
     default: Arc<KeyspaceState>,
     others: Published<Others>,
-    /// Keyspaces that were dropped since the store was opened. Their numbers are not used again
-    /// while a handle exists that could write to them.
+    /// Keyspaces dropped since startup. Their numbers are not reused while a handle that could
+    /// write to them still exists.
     dropped: Mutex<BTreeMap<KeyspaceNumber, Weak<KeyspaceState>>>,
     pub backlog: Backlog,
 }
 
 impl Keyspaces {
-    /// Empty keyspaces.
+    /// Creates an empty index for each keyspace in the catalog.
     pub fn new(catalog: &Catalog) -> Keyspaces {
         let state = |(number, entry): (KeyspaceNumber, &CatalogEntry)| {
             let removed_ranges = catalog.removed_ranges(number);
@@ -198,7 +201,7 @@ impl Keyspaces {
         &self.default
     }
 
-    /// The keyspace with this number. `None` if it was dropped.
+    /// Returns the keyspace with the given number, or `None` if it has been dropped.
     #[inline]
     pub fn get<'g>(
         &'g self,
@@ -211,15 +214,15 @@ impl Keyspaces {
         }
     }
 
-    /// All keyspaces, sorted by number.
+    /// Returns all keyspaces, sorted by number.
     pub fn all(&self) -> Vec<Arc<KeyspaceState>> {
         let guard = pin();
         let others = self.others.load(&guard).into_iter().flat_map(BTreeMap::values);
         std::iter::once(&self.default).chain(others).cloned().collect()
     }
 
-    /// Locks the indexes of all keyspaces, in the order of their numbers. No batch is half visible
-    /// then.
+    /// Locks the indexes of all keyspaces in ascending order of number, which guarantees that no
+    /// batch is partially visible.
     pub fn lock_all<'g>(
         &'g self,
         guard: &'g Guard,
@@ -229,16 +232,16 @@ impl Keyspaces {
             let all =
                 std::iter::once(&self.default).chain(others.into_iter().flat_map(|it| it.values()));
             let locked = all.map(|keyspace| (keyspace, keyspace.index.lock())).collect();
-            // A keyspace that was added meanwhile may have a part of a batch.
+            // Retry if a keyspace was added concurrently, because it could contain part of a batch.
             if self.others.load(guard).map(ptr::from_ref) == others.map(ptr::from_ref) {
                 return locked;
             }
         }
     }
 
-    /// Frees the former entries of hashed indexes that no snapshot needs.
+    /// Frees the history entries of hash indexes that no snapshot needs.
     pub fn free_history(&self) {
-        /// Maximum number of entries that are freed while writers wait.
+        /// Maximum number of entries freed per step, which bounds how long writers wait.
         const FREED: usize = 1024;
         for keyspace in self.all() {
             let KeyIndex::Hashed(index) = &keyspace.index else { continue };
@@ -246,22 +249,24 @@ impl Keyspaces {
         }
     }
 
-    /// Number of keys in all keyspaces.
+    /// Returns the total number of keys in all keyspaces.
     pub fn len(&self) -> u64 {
         self.all().iter().map(|keyspace| keyspace.index.len()).sum()
     }
 
-    /// Memory of all indexes in bytes.
+    /// Returns the total memory usage of all indexes in bytes.
     pub fn index_bytes(&self) -> u64 {
         self.all().iter().map(|keyspace| keyspace.index.bytes()).sum()
     }
 
-    /// Frees memory of ordered indexes that no reader needs any more. Writes free it too, but after
-    /// a keyspace was cleared, there may be none. Then moves nodes together if the free memory is
-    /// more than `tolerated` percent of the memory in use. Writers wait while a step runs, so steps
-    /// are short, and there is a pause after each. Much work takes several calls.
+    /// Frees ordered index nodes that no reader needs any more. Writes also do this, but there may
+    /// be none after a keyspace is cleared. Nodes are then defragmented if free memory exceeds
+    /// `tolerated` percent of the memory in use.
+    ///
+    /// Each step blocks writers, so the work is split into short steps with pauses in between. A
+    /// large backlog takes several calls.
     pub fn free_unused(&self, tolerated: u64) {
-        /// Number of pauses in a call. After the last one, each remaining index gets one step.
+        /// Maximum number of pauses per call. After that, each remaining index gets a single step.
         const STEPS: usize = 64;
         /// Maximum number of nodes that a step frees.
         const FREED: usize = 1024;
@@ -284,7 +289,8 @@ impl Keyspaces {
         }
     }
 
-    /// A number for a new keyspace: the wanted one, if it is free, or any.
+    /// Returns an unused number for a new keyspace. If `wanted` is given, only that number is
+    /// considered.
     pub fn free_number(
         &self,
         catalog: &Catalog,
@@ -296,7 +302,7 @@ impl Keyspaces {
         catalog.free_number(|number| is_wanted(number) && !dropped.contains_key(&number))
     }
 
-    /// Adds the keyspace with this number, which is in the catalog.
+    /// Creates the in-memory state for a keyspace that has been added to the catalog.
     pub fn add(&self, number: KeyspaceNumber, entry: &CatalogEntry) {
         let keyspace = Arc::new(KeyspaceState::new(number, entry, RemovedRanges::default()));
         self.change(|others| _ = others.insert(number, keyspace));

@@ -1,4 +1,4 @@
-//! Ranges of keys that were removed from an ordered keyspace at once.
+//! Range tombstones, which remove a whole key range from an ordered keyspace in one step.
 //!
 //! ```text
 //!  keys   a        f          k     n        t
@@ -17,8 +17,9 @@
 //! ```
 //!
 //! # Invariants
-//! - The ranges of a keyspace do not overlap. A new one takes the place of the parts of older ones.
-//! - A range is forgotten only after no segment can have a record that it removes.
+//! - The ranges of a keyspace do not overlap. A new range replaces the parts of older ones that it
+//!   covers.
+//! - A range is discarded only once no segment can contain a record that it removes.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -28,17 +29,17 @@ use crate::record::{u32_at, u64_at};
 
 const ENTRY_LENGTH: usize = 28;
 
-/// The keys from `start` on that are less than `end`.
+/// A half-open range of keys, from `start` up to but excluding `end`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
     pub start: Vec<u8>,
-    /// `None` if there is no end.
+    /// The exclusive upper bound, or `None` if the range is unbounded.
     pub end: Option<Vec<u8>>,
 }
 
 impl Span {
     pub fn new((start, end): (Bound<&[u8]>, Bound<&[u8]>)) -> Span {
-        // The smallest string that is greater than the key.
+        // Appending a zero byte yields the smallest key that is greater than the given one.
         let after = |key: &[u8]| [key, &[0]].concat();
         let start = match start {
             Bound::Included(key) => key.to_vec(),
@@ -77,18 +78,19 @@ fn ends_after(end: Option<&[u8]>, key: &[u8]) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct RemovedRange {
     end: Option<Vec<u8>>,
-    /// Records up to this sequence were removed.
+    /// The highest sequence number that this removal invalidates.
     last: Sequence,
-    /// Later removals have greater numbers.
+    /// The position of this removal in the order of all range removals.
     number: u64,
 }
 
-/// The removed ranges of a keyspace, by their start.
+/// The removed key ranges of one keyspace, keyed by their start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RemovedRanges(BTreeMap<Vec<u8>, RemovedRange>);
 
 impl RemovedRanges {
-    /// Adds a range, which is not empty. `last` and `number` are at least those of all others.
+    /// Adds a non-empty range. `last` and `number` must be at least as high as those of all
+    /// existing ranges.
     fn add(&mut self, span: &Span, last: Sequence, number: u64) {
         let Span { start, end } = span;
         let before = (Bound::Unbounded, Bound::Excluded(&**start));
@@ -109,7 +111,7 @@ impl RemovedRanges {
         debug_assert_eq!(self.0.range::<[u8], _>(span.bounds()).count(), 1, "ranges are disjoint");
     }
 
-    /// Keeps the part of a former range that is behind the end of a new one.
+    /// Reinserts the part of an older range that extends past the end of a new one.
     fn keep_rest(&mut self, range: RemovedRange, end: Option<&[u8]>) {
         if let Some(end) = end
             && ends_after(range.end.as_deref(), end)
@@ -118,7 +120,7 @@ impl RemovedRanges {
         }
     }
 
-    /// Whether a record was removed with a range.
+    /// Returns whether the record with this key and sequence number is covered by a range removal.
     pub fn has_removed(&self, key: &[u8], sequence: Sequence) -> bool {
         let up_to = (Bound::Unbounded, Bound::Included(key));
         let range = self.0.range::<[u8], _>(up_to).next_back();
@@ -127,22 +129,23 @@ impl RemovedRanges {
         })
     }
 
-    /// Records with later sequences were not removed.
+    /// Returns the highest sequence number that any of the ranges invalidates.
     pub fn last(&self) -> Sequence {
         self.0.values().map(|range| range.last).max().unwrap_or(Sequence(0))
     }
 
-    /// The ranges with greater numbers than `number`.
+    /// Iterates over the ranges that were removed after removal number `number`.
     pub fn after(&self, number: u64) -> impl Iterator<Item = Span> {
         let ranges = self.0.iter().filter(move |(_, range)| range.number > number);
         ranges.map(|(start, range)| Span { start: start.clone(), end: range.end.clone() })
     }
 
-    /// Extends `span` to the ranges next to it, unless there `is_used` a key in them or between them.
-    /// Otherwise the list would grow with each range that is removed, such as one for each day.
+    /// Extends `span` to absorb its neighboring ranges, unless `is_used` reports a live key in or
+    /// between them. Without this, the list would grow with every removal, for example by one range
+    /// per day.
     ///
     /// # Errors
-    /// Those of `is_used`.
+    /// Propagates errors from `is_used`.
     pub fn widen<E>(
         &self,
         mut span: Span,
@@ -172,12 +175,13 @@ impl RemovedRanges {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AllRemovedRanges {
     by_keyspace: BTreeMap<KeyspaceNumber, RemovedRanges>,
-    /// How many ranges were ever removed, and the number of the last one.
+    /// Total number of range removals ever made, which is also the number assigned to the latest
+    /// one.
     removals: u64,
 }
 
 impl AllRemovedRanges {
-    /// How many ranges were ever removed.
+    /// Returns the total number of range removals ever made.
     pub fn removals(&self) -> u64 {
         self.removals
     }
@@ -186,18 +190,20 @@ impl AllRemovedRanges {
         self.by_keyspace.get(&keyspace).cloned().unwrap_or_default()
     }
 
-    /// Adds a range, which is not empty, with all records up to sequence `last`.
+    /// Records the removal of a non-empty range, invalidating its records up to sequence number
+    /// `last`.
     pub fn add(&mut self, keyspace: KeyspaceNumber, span: &Span, last: Sequence) {
         self.removals += 1;
         self.by_keyspace.entry(keyspace).or_default().add(span, last, self.removals);
     }
 
-    /// Forgets the ranges of a keyspace of which all records were removed.
+    /// Discards the ranges of a keyspace that has been cleared or dropped.
     pub fn clear(&mut self, keyspace: KeyspaceNumber) {
         self.by_keyspace.remove(&keyspace);
     }
 
-    /// Keeps only ranges that may remove records, as judged by their last sequences.
+    /// Discards the ranges for which `may_have_records`, given their last sequence number, returns
+    /// false.
     pub fn retain(&mut self, may_have_records: impl Fn(Sequence) -> bool) {
         self.by_keyspace.retain(|_, ranges| {
             ranges.0.retain(|_, range| may_have_records(range.last));
@@ -210,7 +216,7 @@ impl AllRemovedRanges {
         all.flat_map(|(number, ranges)| ranges.0.iter().map(|(start, it)| (*number, start, it)))
     }
 
-    /// Number of bytes in the manifest.
+    /// Returns the number of bytes that the ranges occupy in the manifest.
     pub fn length(&self) -> usize {
         let length = |(_, start, range): (_, &Vec<u8>, &RemovedRange)| {
             ENTRY_LENGTH + start.len() + range.end.as_ref().map_or(0, Vec::len)
@@ -222,7 +228,8 @@ impl AllRemovedRanges {
         out.extend_from_slice(&self.removals.to_le_bytes());
         out.extend_from_slice(&(self.all().count() as u32).to_le_bytes());
         for (keyspace, start, RemovedRange { end, last, number }) in self.all() {
-            // An end is never empty, as nothing is less than an empty string.
+            // An empty end key can stand for "unbounded", because a non-empty range never ends at
+            // the empty key.
             let end = end.as_deref().unwrap_or_default();
             for field in [keyspace.0.into(), start.len() as u32, end.len() as u32] {
                 out.extend_from_slice(&field.to_le_bytes());
@@ -234,10 +241,10 @@ impl AllRemovedRanges {
         }
     }
 
-    /// Decodes a list that fills all of `bytes`.
+    /// Decodes a list of removed ranges that occupies all of `bytes`.
     ///
     /// # Errors
-    /// What is wrong with the list.
+    /// Returns a description of the problem if the encoding is malformed.
     pub fn decode(bytes: &[u8]) -> Result<AllRemovedRanges, &'static str> {
         const SHORT: &str = "the list of removed ranges has a wrong length";
         let (header, mut rest) = bytes.split_at_checked(12).ok_or(SHORT)?;
@@ -294,12 +301,12 @@ mod tests {
             all.add(ONE, &next, Sequence(day));
         }
         assert_eq!(all.of(ONE).after(0).collect::<Vec<_>>(), [span("10/", "290")]);
-        // A key between two ranges keeps them apart.
+        // A live key between two ranges prevents them from being merged.
         let next = all.of(ONE).widen(span("31/", "310"), |gap| Ok::<_, ()>(gap.contains(b"30")));
         assert_eq!(next, Ok(span("31/", "310")));
         let next = all.of(ONE).widen(span("00/", "000"), |gap| Ok::<_, ()>(gap.contains(b"30")));
         assert_eq!(next, Ok(span("00/", "290")));
-        // So does a key that was set after the removal.
+        // A key written into a range after its removal also prevents merging.
         let next =
             all.of(ONE).widen(span("31/", "310"), |added| Ok::<_, ()>(added.contains(b"12/")));
         assert_eq!(next, Ok(span("31/", "310")));
@@ -317,7 +324,7 @@ mod tests {
     }
 
     proptest! {
-        /// Compares with a list of all ranges that were ever removed.
+        /// Compares the implementation with a naive list of every range ever removed.
         #[test]
         fn the_newest_range_of_a_key_counts(
             ranges in prop::collection::vec(("[a-d]{0,2}", "[a-d]{0,2}", 0..3u64), 0..12),

@@ -1,4 +1,5 @@
-//! The recorded types of a keyspace, part of its entry in the [catalog](super::catalog).
+//! The key and value type names of a keyspace, which are stored in its [catalog](super::catalog)
+//! entry.
 //!
 //! ```text
 //!  +-----------+------------------+-----------+--------------------+
@@ -19,10 +20,10 @@ pub struct KeyspaceTypes {
 }
 
 impl KeyspaceTypes {
-    /// The types with these names.
+    /// Creates the pair from the names of the key type and the value type.
     ///
     /// # Errors
-    /// [`Error::TooLarge`] if a name is empty or too long.
+    /// Returns [`Error::TooLarge`] if a name is empty or too long.
     pub fn new(key: &str, value: &str) -> Result<KeyspaceTypes> {
         let checked = |name: &str| match name.len() {
             1..=MAX_TYPE_NAME_LENGTH => Ok(name.into()),
@@ -36,12 +37,13 @@ impl KeyspaceTypes {
         Ok(KeyspaceTypes { key: checked(key)?, value: checked(value)? })
     }
 
-    /// See [`FromKey::key_type`](crate::FromKey::key_type).
+    /// Returns the name of the key type. See [`FromKey::key_type`](crate::FromKey::key_type).
     pub fn key(&self) -> &str {
         &self.key
     }
 
-    /// See [`StoredValue::value_type`](crate::StoredValue::value_type).
+    /// Returns the name of the value type. See
+    /// [`StoredValue::value_type`](crate::StoredValue::value_type).
     pub fn value(&self) -> &str {
         &self.value
     }
@@ -53,7 +55,7 @@ impl KeyspaceTypes {
         }
     }
 
-    /// Takes the types from the start of `rest`.
+    /// Decodes the type names from the front of `rest` and advances past them.
     pub(super) fn decode(rest: &mut &[u8]) -> Option<KeyspaceTypes> {
         let mut name = || {
             let length = usize::from(*rest.split_off_first()?);

@@ -1,4 +1,4 @@
-//! Parses a line of a KVS1 log: a command in JSON.
+//! Parses the JSON commands in a KVS1 log, one per line.
 
 use serde_json::{Map, Value};
 
@@ -9,22 +9,22 @@ use crate::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
 pub enum Command {
     /// Sets the value of a key.
     Set {
-        /// The key.
+        /// The key to set.
         key: String,
-        /// Its new value.
+        /// The new value of the key.
         value: String,
     },
     /// Removes a key.
     Remove {
-        /// The key.
+        /// The key to remove.
         key: String,
     },
 }
 
-/// Parses a line without its newline.
+/// Parses one line of a KVS1 log, excluding its newline.
 ///
 /// # Errors
-/// What is wrong with the line.
+/// Returns a description of the problem if the line is not a valid command.
 ///
 /// ```
 /// use aryavarth::kvs1::{Command, parse_line};
@@ -41,9 +41,9 @@ pub fn parse_line(line: &[u8]) -> std::result::Result<Command, String> {
 
 /// Why a line is not a command.
 pub(super) enum Malformed {
-    /// It is not JSON, for example after a torn write.
+    /// The line is not valid JSON, for example because of a torn write.
     NotJson(String),
-    /// It is JSON, but not a command.
+    /// The line is valid JSON but not a valid command.
     NotACommand(String),
 }
 
@@ -53,7 +53,7 @@ pub(super) fn parse(line: &[u8]) -> std::result::Result<Command, Malformed> {
     command(value).map_err(Malformed::NotACommand)
 }
 
-/// The error of the JSON parser without "at line 1", which would be misleading.
+/// Formats a JSON parse error without its "at line 1" suffix, which would be misleading.
 fn not_json(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let complaint = text.rsplit_once(" at line ").map_or(text.as_str(), |(complaint, _)| complaint);
@@ -69,7 +69,7 @@ fn command(value: Value) -> std::result::Result<Command, String> {
         "set" => Command::Set { key: take_key(&mut fields)?, value: take_value(&mut fields)? },
         "remove" | "rm" => {
             let key = take_key(&mut fields)?;
-            // Some stores wrote an optional value for all commands.
+            // Some KVS1 stores wrote a null `value` field even for removals.
             if fields.get("value") == Some(&Value::Null) {
                 fields.remove("value");
             }
@@ -83,7 +83,7 @@ fn command(value: Value) -> std::result::Result<Command, String> {
     }
 }
 
-/// The name and the fields of a command in either form.
+/// Splits a command, in either of its two JSON forms, into its name and its fields.
 fn split_name(
     mut fields: Map<String, Value>,
 ) -> std::result::Result<(String, Map<String, Value>), String> {
@@ -101,7 +101,7 @@ fn split_name(
     Err("neither {\"cmd\":\"Set\",…} nor {\"Set\":{…}}".to_owned())
 }
 
-/// A key with a valid length.
+/// Removes the `key` field and validates its length.
 fn take_key(fields: &mut Map<String, Value>) -> std::result::Result<String, String> {
     let key = take_string(fields, "key")?;
     match key.len() {
@@ -110,7 +110,7 @@ fn take_key(fields: &mut Map<String, Value>) -> std::result::Result<String, Stri
     }
 }
 
-/// A value with a valid length.
+/// Removes the `value` field and validates its length.
 fn take_value(fields: &mut Map<String, Value>) -> std::result::Result<String, String> {
     let value = take_string(fields, "value")?;
     match value.len() {

@@ -8,10 +8,11 @@ use crate::names::Names;
 use crate::store::batch::WriteBatch;
 use crate::store::core::Core;
 
-/// Writes the commands of a KVS1 store to this empty store, then moves the original files away.
+/// Replays the commands of a KVS1 store into an empty store, and then archives the original files.
 ///
 /// # Errors
-/// [`Error::Kvs1`], [`Error::Io`]. The next opening starts the conversion again.
+/// Returns [`Error::Kvs1`] for a malformed line, or [`Error::Io`]. The conversion is retried the
+/// next time the store is opened.
 pub(crate) fn convert(core: &Core, logs: &[Kvs1Log]) -> Result<()> {
     const BATCH: usize = 1000;
     let mut batch = WriteBatch::new();
@@ -43,10 +44,11 @@ pub(crate) fn convert(core: &Core, logs: &[Kvs1Log]) -> Result<()> {
     core.contents.segments.set_origin(Origin::Native)
 }
 
-/// Moves the files of a converted store to the directory for original files.
+/// Moves the KVS1 logs of a converted store into the directory for original files.
 ///
 /// # Errors
-/// [`Error::Io`]. Another call continues with the remaining files.
+/// Returns [`Error::Io`] if a file cannot be moved. Calling this again continues with the remaining
+/// files.
 pub(crate) fn put_aside(disk: &dyn Disk, names: &Names, logs: &[Kvs1Log]) -> Result<()> {
     let aside = names.kvs1_originals();
     disk.create_directory(aside).map_err(|e| Error::io("create", aside, e))?;
@@ -54,8 +56,8 @@ pub(crate) fn put_aside(disk: &dyn Disk, names: &Names, logs: &[Kvs1Log]) -> Res
         let Some(name) = log.path.file_name() else { continue };
         let to = aside.join(name);
         if open(disk, &to).is_ok() {
-            // This file appeared after the conversion and has the name of a moved one. It stays in
-            // place.
+            // This file appeared after the conversion and has the same name as an archived one, so
+            // leave it where it is.
             continue;
         }
         disk.rename(&log.path, &to).map_err(|e| Error::io("rename", &log.path, e))?;

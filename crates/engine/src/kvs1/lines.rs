@@ -9,10 +9,10 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::{Error, Result};
 use crate::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
 
-/// Bytes read at once.
+/// Number of bytes read from the file at a time.
 pub(super) const CHUNK: usize = 1 << 20;
-/// Maximum length of a line in bytes: a key and a value with each byte written as `\u00xx`, and the
-/// names.
+/// Maximum length of a line in bytes, which allows for the field names and for every key and value
+/// byte being escaped as `\u00xx`.
 const MAX_LINE_LENGTH: usize = 6 * (MAX_KEY_LENGTH + MAX_VALUE_LENGTH) + 1024;
 
 /// How a line ended.
@@ -33,7 +33,7 @@ pub(super) struct Lines {
     pub buffer: Vec<u8>,
     start: usize,
     searched: usize,
-    /// The number of the last line returned, from 1.
+    /// The one-based number of the most recently returned line.
     number: u64,
 }
 
@@ -44,7 +44,8 @@ impl Lines {
         Ok(Lines { path, file, read: 0, buffer: Vec::new(), start: 0, searched: 0, number: 0 })
     }
 
-    /// The position of the next line in the buffer, without its newline, and how the line ended.
+    /// Returns the next line's range in the buffer, excluding its newline, and how the line was
+    /// terminated.
     pub fn next(&mut self) -> Result<Option<(Range<usize>, Ending)>> {
         let (end, ending) = loop {
             debug_assert!(self.start <= self.searched && self.buffer.len() as u64 <= self.read);
@@ -71,13 +72,13 @@ impl Lines {
         Ok(Some((start..end, ending)))
     }
 
-    /// The offset of the buffer in the file.
+    /// Returns the file offset of the first byte in the buffer.
     pub fn buffer_start(&self) -> u64 {
         self.read - self.buffer.len() as u64
     }
 
-    /// Drops the lines already returned and appends the next chunk to the buffer. False at the end
-    /// of the file.
+    /// Drops the lines already returned and appends the next chunk to the buffer. Returns `false`
+    /// at the end of the file.
     fn read_chunk(&mut self) -> Result<bool> {
         let rest = usize::try_from(self.file.length() - self.read).unwrap_or(usize::MAX);
         if rest == 0 {
@@ -95,7 +96,7 @@ impl Lines {
         Ok(true)
     }
 
-    /// The error for the last line returned.
+    /// Creates an error that refers to the most recently returned line.
     pub fn malformed(&self, detail: String) -> Error {
         Error::Kvs1 { path: self.path.clone(), line: self.number, detail }
     }

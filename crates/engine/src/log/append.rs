@@ -1,9 +1,8 @@
-//! Appends batches to the log: gives them sequences and offsets, and writes their bytes to the
-//! file.
+//! Appends batches to the log, assigning a sequence number and an offset to each record.
 //!
-//! The file grows by doubling, ahead of the writes. So most syncs need not record a new file
-//! length, and a full disk is detected before a record is written. On a full disk, removes use
-//! space from the [reserve](crate::log::reserve).
+//! The file is preallocated ahead of the writes by doubling its size. As a result, most syncs do
+//! not have to persist a new file length, and a full disk is detected before a record is written.
+//! On a full disk, removals use space from the [reserve](crate::log::reserve).
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -22,13 +21,14 @@ use crate::record::{Batch, Kind, Record, encode, encoded_length};
 
 /// Initial size of a segment's file in bytes.
 const FIRST_ALLOCATION: u64 = 64 << 10;
-/// Maximum number of bytes allocated ahead of the records. After an unclean stop, recovery reads
-/// them all.
+/// Maximum number of bytes preallocated beyond the last record. Recovery has to read all of them
+/// after an unclean shutdown.
 const MAX_AHEAD: u64 = 4 << 20;
-/// The same if the space comes from the reserve.
+/// Maximum number of bytes preallocated beyond the last record when the space comes from the disk
+/// reserve.
 const RESERVED_AHEAD: u64 = 8 << 10;
-/// Minimum number of bytes in a file after its last record. The next opening truncates them, which
-/// makes the file length durable even if a failed sync lost it.
+/// Minimum number of spare bytes after the last record in a file. The next startup truncates them,
+/// which makes the file length durable even if a failed sync lost it.
 const BEYOND: u64 = 8;
 /// A scratch buffer larger than this is freed after use.
 const SCRATCH_KEPT: usize = 1 << 20;
@@ -39,9 +39,9 @@ const SCRATCH_KEPT: usize = 1 << 20;
 pub enum Effect<'a> {
     /// Sets the value.
     Set {
-        /// The value.
+        /// The new value of the key.
         value: &'a [u8],
-        /// The application's tag of the value.
+        /// The application-defined tag stored with the value.
         tag: ValueTag,
         /// When the value expires, if it does.
         expires_at: Option<UnixMillis>,
@@ -50,32 +50,32 @@ pub enum Effect<'a> {
     Remove,
 }
 
-/// An operation of a batch.
+/// A single set or remove operation in a write batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "server"), non_exhaustive)]
 pub struct Operation<'a> {
     /// The keyspace of the key.
     pub keyspace: KeyspaceNumber,
-    /// The key.
+    /// The key to set or remove.
     pub key: &'a [u8],
     /// The effect on the key.
     pub effect: Effect<'a>,
 }
 
-/// Something that can be written as a record.
+/// A pending write that can be encoded as a log record.
 pub trait Draft {
-    /// The record with this sequence.
+    /// Builds the record with the given sequence number and position in its batch.
     fn record(&self, sequence: Sequence, batch: Batch) -> Record<'_>;
 
-    /// Length of the record in bytes.
+    /// Returns the length of the encoded record in bytes.
     fn encoded_length(&self) -> u64;
 
-    /// How much of the reserved space it may use if the disk is full.
+    /// Returns how much of the disk reserve this write may use when the disk is full.
     fn claim(&self) -> Claim;
 }
 
 impl<'a> Operation<'a> {
-    /// The record of this operation for `shard`.
+    /// Builds the log record for this operation in `shard`.
     pub(crate) fn record_of(&self, shard: ShardId, sequence: Sequence, batch: Batch) -> Record<'a> {
         let (kind, value, tag, expires_at) = match self.effect {
             Effect::Set { value, tag, expires_at } => (Kind::Set, value, tag, expires_at),
@@ -105,12 +105,12 @@ impl Draft for Operation<'_> {
     }
 }
 
-/// The place of an appended record.
+/// The offset, length and sequence number assigned to an appended record.
 #[derive(Clone, Copy, Debug)]
 pub struct Placed {
-    /// Offset in the segment.
+    /// The byte offset of the record in its segment.
     pub offset: u64,
-    /// Length in bytes.
+    /// The length of the record in bytes.
     pub length: u64,
     pub sequence: Sequence,
 }
@@ -123,13 +123,14 @@ pub struct Active {
     pub offset: u64,
     file: Arc<dyn DiskFile>,
     allocated: u64,
-    /// The claim under which the file was last extended. A write with a weaker claim must not fill
-    /// the space that was allocated ahead, or live data would gradually replace the reserve.
+    /// The reserve claim under which the file was last extended. A write with a weaker claim must
+    /// not use that preallocated space, because live data would otherwise gradually consume the
+    /// disk reserve.
     claim: Claim,
 }
 
 impl Active {
-    /// Continues at the end of `segment`.
+    /// Prepares to append at the current end of `segment`.
     pub fn new(segment: Arc<Segment>) -> Active {
         let file = segment.file();
         let offset = segment.end();
@@ -137,8 +138,8 @@ impl Active {
         Active { segment, file, offset, allocated, claim: Claim::Growth }
     }
 
-    /// The offset up to which records may be written. A segment created for one large batch is
-    /// longer than others, and no other record may start after that batch.
+    /// Returns the offset up to which records may be written. An oversized segment created for one
+    /// large batch accepts no records after that batch.
     pub fn room(&self, segments: &Segments) -> u64 {
         match self.offset {
             HEADER_LENGTH => self.segment.capacity,
@@ -146,10 +147,11 @@ impl Active {
         }
     }
 
-    /// Writes records at the end.
+    /// Appends encoded records to the segment.
     ///
     /// # Errors
-    /// [`Error::Io`]. Then either no part of the records will appear later, or the fence is raised.
+    /// Returns [`Error::Io`] if the write fails. In that case, either no part of the records will
+    /// appear later, or the store is fenced against further writes.
     pub fn write(&mut self, records: &[u8], fence: &Fence) -> Result<()> {
         debug_assert!(!self.segment.is_sealed(), "a sealed segment is never written");
         debug_assert_eq!(self.offset, self.segment.end(), "bytes below the end never change");
@@ -167,10 +169,11 @@ impl Active {
         Ok(())
     }
 
-    /// Extends the file so that records can end at `end`.
+    /// Extends the file so that it can hold records up to offset `end`.
     ///
     /// # Errors
-    /// [`Error::DiskFull`] if nothing has changed; [`Error::Io`].
+    /// Returns [`Error::DiskFull`], with nothing changed, if there is not enough space, and
+    /// [`Error::Io`] on other failures.
     pub fn extend(&mut self, end: u64, segments: &Segments, claim: Claim) -> Result<()> {
         let capacity = self.segment.capacity;
         let end = (end + BEYOND).min(capacity);
@@ -184,7 +187,8 @@ impl Active {
         let attempts = [(ample, Claim::Growth), (end, Claim::Growth), (near, claim), (end, claim)];
         let attempts = match claim {
             Claim::Growth => &attempts[..2],
-            // The disk is known to be full. Another attempt to allocate may take long.
+            // The disk is known to be full, so skip the ordinary allocation attempts, which can be
+            // slow to fail.
             _ if segments.reserve.is_short() => &attempts[2..],
             _ => &attempts[..],
         };
@@ -204,15 +208,15 @@ impl Active {
     }
 }
 
-/// The next segment, created ahead of need. Locked while it is being created.
+/// Holds the next segment if it has been created in advance. The mutex is held during its creation.
 pub type Prepared = Arc<Mutex<Option<Arc<Segment>>>>;
 
-/// The end of the log.
+/// Appends records to the end of the log, and tracks the writes that are not yet committed.
 #[derive(Debug)]
 pub struct Appender {
     segments: Arc<Segments>,
     active: Option<Active>,
-    /// Created ahead of need, still empty.
+    /// The next segment, which is created in advance and still empty.
     prepared: Prepared,
     /// Full segments that are not yet synced or not yet sealed, oldest first.
     pub filled: Vec<Arc<Segment>>,
@@ -221,20 +225,20 @@ pub struct Appender {
     scratch: Vec<u8>,
     /// Bytes appended since the store was opened.
     pub appended: u64,
-    /// Counts the changes that may remove keys without a record.
+    /// Counts keyspace operations, such as clearing, that can remove keys without writing a record.
     pub keyspace_changes: u64,
-    /// The records of the last append.
+    /// The index changes for the most recently appended batch.
     pub changes: Vec<Change>,
     /// Batches waiting for a sync.
     pub gathered: Gathered,
-    /// Whether a thread is committing and will check `gathered` again.
+    /// Whether a thread is currently leading a group commit and will check `gathered` again.
     pub has_leader: bool,
     /// The newest effect on each key that is appended but not yet applied.
     pub in_flight: AllInFlight,
 }
 
 impl Appender {
-    /// Continues at the end of `active`, or in a new segment.
+    /// Creates an appender that continues in `active`, or starts a new segment if there is none.
     pub fn new(
         segments: Arc<Segments>,
         active: Option<Arc<Segment>>,
@@ -257,35 +261,35 @@ impl Appender {
         }
     }
 
-    /// The segment at the end of the log, if there is one yet.
+    /// Returns the segment that is being appended to, if any.
     pub fn active(&self) -> Option<&Arc<Segment>> {
         self.active.as_ref().map(|active| &active.segment)
     }
 
-    /// Uses an existing empty segment once the active one is full.
+    /// Designates an existing empty segment as the successor of the active one.
     pub fn put_prepared(&mut self, segment: Arc<Segment>) {
         *self.prepared.lock().unwrap_or_else(PoisonError::into_inner) = Some(segment);
     }
 
-    /// Where to put the next segment, if it should be created now.
+    /// Returns the slot for the next segment once the active one is half full, so that the caller
+    /// can create it in advance.
     pub fn wants_next(&self) -> Option<Prepared> {
         let active = self.active.as_ref()?;
         let size = active.segment.capacity.min(self.segments.size_limit());
         (active.offset > size / 2).then(|| Arc::clone(&self.prepared))
     }
 
-    /// Takes out the segment that was created ahead of need, so that it can be removed when the
-    /// store is closed.
+    /// Takes the segment that was created in advance, so that it can be removed at shutdown.
     pub fn take_prepared(&mut self) -> Option<Arc<Segment>> {
         self.prepared.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// Appends a batch and reports the place of each record to `placed`. On return the operating
-    /// system has the bytes. They are neither synced nor applied.
+    /// Appends a batch and calls `placed` with the position of each record. On return, the bytes
+    /// have been handed to the operating system, but are neither synced nor applied to the index.
     ///
     /// # Errors
-    /// [`Error::DiskFull`] or [`Error::TooLarge`] if the log is unchanged. Any other error that
-    /// leaves the log in an unknown state raises the fence.
+    /// [`Error::DiskFull`] and [`Error::TooLarge`] leave the log unchanged. Any other error that
+    /// leaves the log in an unknown state fences the store against further writes.
     pub fn append<D: Draft>(
         &mut self,
         drafts: &[D],
@@ -333,7 +337,7 @@ impl Appender {
         active.extend(active.offset + length, &self.segments, claim)
     }
 
-    /// Continues in a new segment with room for `needed` bytes.
+    /// Switches to a new segment with room for `needed` bytes.
     fn rotate(&mut self, needed: u64, claim: Claim) -> Result<()> {
         // An empty segment in the middle of the log would look as if its records were lost.
         self.retire_unused()?;
@@ -344,8 +348,8 @@ impl Appender {
         Ok(())
     }
 
-    /// The segment created ahead of need, or else a new one. `prepared` stays locked while a
-    /// segment is created, so the ids follow the order of the log.
+    /// Returns the segment that was created in advance, or creates one. `prepared` stays locked
+    /// during creation, so that segment IDs follow log order.
     fn next_segment(&mut self, needed: u64, claim: Claim) -> Result<Arc<Segment>> {
         let mut prepared = self.prepared.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(unfit) = prepared.take_if(|segment| segment.capacity < needed)
@@ -374,14 +378,14 @@ impl Appender {
         retired
     }
 
-    /// Ends the active segment if it has records, for example before a backup.
+    /// Stops appending to the active segment if it contains records, for example before a backup.
     pub fn retire_active_if_used(&mut self) {
         if self.active.as_ref().is_some_and(|active| active.offset > HEADER_LENGTH) {
             self.retire_active();
         }
     }
 
-    /// Ends the active segment. The next append starts a new one.
+    /// Queues the active segment for sealing. The next append starts a new one.
     fn retire_active(&mut self) {
         if let Some(old) = self.active.take() {
             self.filled.push(old.segment);
@@ -389,15 +393,15 @@ impl Appender {
     }
 }
 
-/// Returns the claim that follows from the records of a batch alone.
+/// Returns the disk reserve claim of a batch, which is the weakest claim among its records.
 pub fn claim_of<D: Draft>(drafts: &[D]) -> Claim {
     drafts.iter().map(Draft::claim).min().unwrap_or(Claim::Growth)
 }
 
-/// Checks that records of these lengths fit in one batch. Returns the length of the batch.
+/// Checks that records of the given lengths fit in one batch, and returns their total length.
 ///
 /// # Errors
-/// [`Error::TooLarge`].
+/// Returns [`Error::TooLarge`] if they do not fit.
 pub fn check_batch(lengths: impl Iterator<Item = u64>) -> Result<u64> {
     let (count, length, last) =
         lengths.fold((0, 0, 0), |(count, sum, _), next| (count + 1, sum + next, next));

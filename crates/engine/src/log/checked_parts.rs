@@ -1,13 +1,13 @@
-//! Fingerprints of parts of long records whose checksums have matched.
+//! Caches fingerprints of the parts of large records whose checksums have been verified.
 //!
-//! One checksum covers the key and the value. So without this cache, each comparison with a key and
-//! each question about it would read all of its value.
+//! A single checksum covers both the key and the value. Without this cache, every key comparison or
+//! metadata lookup would have to read the entire value.
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Number of fingerprints that compete for the same places: one cache line.
+/// The associativity of the cache, chosen so that each set fills one cache line.
 const WAYS: usize = 8;
 const SETS: usize = 2048;
 
@@ -21,7 +21,7 @@ impl CheckedParts {
         set.is_some_and(|set| set.iter().any(|known| known.load(Relaxed) == fingerprint))
     }
 
-    /// The oldest fingerprint of its set makes room.
+    /// Adds a fingerprint, evicting the oldest one in its set.
     pub fn add(&self, fingerprint: u64) {
         if self.contains(fingerprint) {
             return;

@@ -1,5 +1,4 @@
-//! Group commit: one sync for all writers that are waiting. This module has the data that writers,
-//! the leader and the index exchange.
+//! The data structures for group commit, in which one sync serves all waiting writers.
 //!
 //! ```text
 //!  writer ─ append ─▶ pending ─┐                 leader (the first writer to find none)
@@ -7,9 +6,10 @@
 //!  writer ─ append ─▶ pending ─┘
 //! ```
 //!
-//! There is at most one leader. Other writers wait, and the leader's sync covers everything
-//! appended before it began. The leader then hands over to a writer of the next group before it
-//! wakes its own group. So the disk is never idle while writers are waiting.
+//! At most one writer at a time is the leader. The others wait, and the leader's sync covers
+//! everything that was appended before it began. The leader then hands leadership to a writer in
+//! the next group before waking its own group, so that the disk is never idle while writers are
+//! waiting.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -27,7 +27,7 @@ use crate::store::deadline::HeldValues;
 /// The cause reported if a panic interrupted a commit.
 const PANICKED: &str = "the thread that committed it panicked";
 
-/// The change of the index for one appended record.
+/// The index update for one appended record.
 #[derive(Clone, Copy, Debug)]
 pub struct Change {
     pub keyspace: KeyspaceNumber,
@@ -40,9 +40,9 @@ pub struct Change {
     /// The previous record of the key and its length. Valid only while the thread that looked it up
     /// stays pinned.
     pub old: Option<(Location, u64)>,
-    /// Where the key was searched for, in an ordered index.
+    /// The search path to the key in an ordered index, saved for the update that follows.
     pub way: Way,
-    /// Whether the previous record was not looked up, because it is not in memory.
+    /// Whether reading the key's previous record was skipped because it is not in memory.
     pub is_blind: bool,
 }
 
@@ -56,16 +56,17 @@ impl Change {
 pub struct Pending {
     /// The changes to apply after the sync, each with its key.
     pub changes: Vec<(Box<[u8]>, Change)>,
-    /// Values that the records refer to. They must stay in place until the batch is applied.
+    /// Holds on the values that the records refer to, which keep compaction from moving them until
+    /// the batch is applied.
     #[expect(dead_code, reason = "held, not read")]
     pub values: HeldValues,
     pub last: Sequence,
-    /// Whom to notify.
+    /// How to notify the writer when the batch commits or fails.
     pub completion: Completion,
 }
 
 impl Pending {
-    /// Writes nothing, and only waits for the commit of earlier batches.
+    /// Creates an empty batch, which only waits for earlier batches to commit.
     pub fn without_changes(completion: Completion) -> Pending {
         let changes = Vec::new();
         let values = HeldValues::default();
@@ -78,14 +79,14 @@ impl Pending {
 pub enum Completion {
     /// Wake a thread that waits on the group.
     Thread,
-    /// Call a function on a thread of the store.
+    /// Invoke a callback on one of the store's threads.
     Call(Box<dyn FnOnce(Result<Sequence>) + Send>),
 }
 
 /// The batches that the next sync makes durable.
 #[derive(Default)]
 pub struct Gathered {
-    /// In the order of the log.
+    /// The waiting batches, in log order.
     pub pending: Vec<Pending>,
     /// The threads waiting for these batches.
     pub group: Arc<Group>,
@@ -98,8 +99,8 @@ impl std::fmt::Debug for Gathered {
 }
 
 impl Drop for Gathered {
-    /// The committing thread takes all batches out. Some are left only if a panic interrupted the
-    /// commit.
+    /// Fails any remaining batches. The committing thread normally takes all of them, so some
+    /// remain only if a panic interrupted the commit.
     fn drop(&mut self) {
         if self.pending.is_empty() {
             return;
@@ -108,7 +109,7 @@ impl Drop for Gathered {
         self.group.finish(Err(unknown.clone()));
         for pending in self.pending.drain(..) {
             if let Completion::Call(done) = pending.completion {
-                // This call may panic as well.
+                // The callback may panic too, which must not escape from this destructor.
                 let _ = catch_unwind(AssertUnwindSafe(|| done(Err(unknown.clone()))));
             }
         }
@@ -116,13 +117,13 @@ impl Drop for Gathered {
 }
 
 impl Gathered {
-    /// Whether a waiting thread could lead the commit.
+    /// Returns whether any batch has a blocked thread that could lead the commit.
     pub fn has_thread(&self) -> bool {
         self.pending.iter().any(|pending| matches!(pending.completion, Completion::Thread))
     }
 }
 
-/// The waiting threads of one group. One system call wakes all of them.
+/// The threads waiting for one group commit, all of which are woken by a single system call.
 #[derive(Debug, Default)]
 pub struct Group {
     state: Mutex<GroupState>,
@@ -176,21 +177,21 @@ impl Group {
     }
 }
 
-/// Maximum time that a commit waits for more writes. Limits the wait after a disk has stalled.
+/// Maximum time that a commit waits for more writes, which bounds the delay after a disk stall.
 const MAX_GATHERING: Duration = Duration::from_millis(5);
 
-/// The maximum time that a commit waits until it has as many writes as the last one. `last` is the
-/// duration of the last commit.
+/// Returns how long a commit may wait to collect as many writes as the previous one, which took
+/// `last`.
 ///
-/// Without this wait, clients that write again as soon as they are answered would split into two
-/// groups, each waiting for the commit of the other: the first client to return would start a
+/// Without this delay, clients that write again immediately after each reply would split into two
+/// groups that wait for each other's commits, because the first client to return would start a
 /// commit alone.
 pub fn gathering_time(last: Duration) -> Duration {
     (last / 2).min(MAX_GATHERING)
 }
 
-/// Delays a commit until as many writers have arrived as last time, at most for the
-/// [`gathering_time`] of the last sync.
+/// Delays a commit until as many writers have arrived as in the previous group, for at most the
+/// [`gathering_time`].
 #[derive(Debug, Default)]
 pub struct Gathering {
     pending: AtomicUsize,

@@ -1,11 +1,13 @@
-//! How many bytes writers may append while compaction is [behind](crate::compaction::backpressure).
+//! Write credit, which limits how many bytes writers may append while compaction is
+//! [behind](crate::compaction::backpressure).
 //!
 //! ```text
 //!  bytes of the log   ────────────── appended ─── credit ─── ceiling
 //!                                    writers ─▶              compaction ─▶
 //! ```
 //!
-//! Writers wait only for work in progress. Without new credit for [`MAX_WAIT`], all of them pass.
+//! Writers wait only while compaction is making progress. If no credit is granted for [`MAX_WAIT`],
+//! they all proceed.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -14,38 +16,41 @@ use std::time::Duration;
 
 use crate::disk::Disk;
 
-/// Maximum wait of a write, and the time without progress after which compaction counts as stuck.
+/// Maximum time that a write waits for credit. Compaction is also considered stuck after this long
+/// without progress.
 pub const MAX_WAIT: Duration = Duration::from_secs(1);
-/// Credit is limited to this part of a segment.
+/// Write credit is capped at the segment size divided by this value.
 const PART_OF_SEGMENT: u64 = 4;
 const NO_CEILING: u64 = u64::MAX;
 
-/// How much garbage waits for compaction.
+/// The backpressure level, which depends on how much garbage is waiting for compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pressure {
     Low,
-    /// Background work does not pause.
+    /// Garbage is close to its limit, so background work runs without pauses.
     Urgent,
-    /// Writers also need credit.
+    /// Garbage exceeds its limit, so writers are throttled and need credit.
     Behind,
 }
 
 #[derive(Debug)]
 pub struct WriteCredit {
     disk: Arc<dyn Disk>,
-    /// Maximum of the credit, and of the debt that remains after compaction was stuck.
+    /// The maximum credit in bytes, which also caps the debt that remains after compaction was
+    /// stuck.
     span: u64,
     appended: AtomicU64,
-    /// Changes only while `times` is locked.
+    /// The value of `appended` beyond which writers must wait. It is only modified while `times` is
+    /// locked.
     ceiling: AtomicU64,
     is_urgent: AtomicBool,
     times: Mutex<Times>,
 }
 
-/// By the monotonic clock.
+/// Backpressure timing, measured on the monotonic clock.
 #[derive(Debug, Default)]
 struct Times {
-    /// Writers do not wait beyond this moment, unless compaction makes progress.
+    /// The time at which writers stop waiting, unless compaction makes progress first.
     stuck_at: Duration,
     behind_since: Option<Duration>,
     behind_before: Duration,
@@ -63,7 +68,7 @@ impl WriteCredit {
         }
     }
 
-    /// Bytes appended since the store was opened.
+    /// Returns the number of bytes appended since the store was opened.
     #[inline]
     pub fn appended(&self) -> u64 {
         self.appended.load(Relaxed)
@@ -96,7 +101,7 @@ impl WriteCredit {
         }
     }
 
-    /// Notes progress of background work, for which writers may append `bytes`.
+    /// Records that background work has made progress, and allows writers to append `bytes` more.
     pub fn grant(&self, bytes: u64) {
         let now = self.disk.monotonic();
         let mut times = self.times();
@@ -109,7 +114,7 @@ impl WriteCredit {
         }
     }
 
-    /// Whether a write that stores something should wait.
+    /// Returns whether writes that add data must wait for credit.
     #[inline]
     pub fn is_exhausted(&self) -> bool {
         let ceiling = self.ceiling.load(Relaxed);
@@ -121,7 +126,7 @@ impl WriteCredit {
         self.disk.monotonic() >= self.times().stuck_at
     }
 
-    /// For how long writers have needed credit since the store was opened.
+    /// Returns the total time spent under backpressure since the store was opened.
     pub fn time_behind(&self) -> Duration {
         let now = self.disk.monotonic();
         let times = self.times();

@@ -6,14 +6,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use crate::error::Error;
 use crate::log::{Appender, Segment, Segments};
 
-/// How often a writer tries to lock the appender before it sleeps.
+/// Number of times a writer spins on the appender lock before it blocks.
 const SPINS: u32 = 200;
 
-/// The appender behind its lock.
+/// The end of the log: the appender, and the mutex that serializes all writes.
 pub struct LogEnd {
     segments: Arc<Segments>,
     appender: Mutex<Appender>,
-    /// Bytes of records written by compaction, which has segments of its own.
+    /// Bytes of records that compaction has written to its own segments.
     compacted: AtomicU64,
 }
 
@@ -35,24 +35,25 @@ impl LogEnd {
             std::hint::spin_loop();
         }
         self.appender.lock().unwrap_or_else(|poisoned| {
-            // A write was interrupted, so no further write is allowed.
+            // A panic interrupted a write, so reject all further writes.
             let cause = "a thread panicked while it wrote".to_owned();
             self.segments.fence.raise(&Error::OutcomeUnknown { cause });
             poisoned.into_inner()
         })
     }
 
-    /// Counts bytes of records that compaction has written.
+    /// Adds `bytes` to the total written by compaction.
     pub fn add_compacted(&self, bytes: u64) {
         self.compacted.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes appended since the store was opened. Locks the appender.
+    /// Returns the number of bytes appended since the store was opened. This locks the appender.
     pub fn appended(&self) -> u64 {
         self.lock().appended
     }
 
-    /// Bytes appended and compacted since the store was opened. Locks the appender.
+    /// Returns the number of bytes written by appends and compaction since the store was opened.
+    /// This locks the appender.
     pub fn written(&self) -> u64 {
         self.appended() + self.compacted.load(Ordering::Relaxed)
     }

@@ -1,20 +1,20 @@
-//! The effects that are appended but not yet applied.
+//! Tracks writes that have been appended to the log but not yet applied to the index.
 
 use std::collections::{BTreeSet, HashMap};
 
 use crate::ids::{KeyspaceNumber, Location, Sequence};
 
-/// The newest effect on a key that is appended but not yet applied.
+/// The newest write to a key that has been appended but not yet applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InFlight {
     pub sequence: Sequence,
-    /// The record. `None` if it removes the key.
+    /// The location of the new record, or `None` if the write removes the key.
     pub location: Option<Location>,
 }
 
 type Keys = HashMap<Box<[u8]>, InFlight>;
 
-/// The newest effects of all keys.
+/// The newest in-flight write for every key, across all keyspaces.
 #[derive(Clone, Debug, Default)]
 pub struct AllInFlight {
     default: Keys,
@@ -26,7 +26,7 @@ impl AllInFlight {
         self.default.is_empty() && self.others.is_empty()
     }
 
-    /// Number of keys of all keyspaces.
+    /// Returns the number of keys with in-flight writes in all keyspaces.
     pub fn len(&self) -> usize {
         self.default.len() + self.others.values().map(HashMap::len).sum::<usize>()
     }
@@ -42,22 +42,22 @@ impl AllInFlight {
         }
     }
 
-    /// Number of keys of a keyspace that are in flight.
+    /// Returns the number of keys with in-flight writes in `keyspace`.
     pub fn count(&self, keyspace: KeyspaceNumber) -> usize {
         self.keys(keyspace).map_or(0, HashMap::len)
     }
 
-    /// Whether any such key of a keyspace is in flight.
+    /// Returns whether any key with an in-flight write in `keyspace` satisfies `is_wanted`.
     pub fn any(&self, keyspace: KeyspaceNumber, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
         self.keys(keyspace).is_some_and(|keys| keys.keys().any(|key| is_wanted(key)))
     }
 
-    /// The effects on the keys of a keyspace, in no order.
+    /// Iterates over the in-flight writes of a keyspace in arbitrary order.
     pub fn of(&self, keyspace: KeyspaceNumber) -> impl Iterator<Item = (&[u8], InFlight)> {
         self.keys(keyspace).into_iter().flatten().map(|(key, effect)| (&**key, *effect))
     }
 
-    /// The keys of a keyspace that do not have the same effect in both.
+    /// Returns the keys of a keyspace whose in-flight writes differ between `self` and `other`.
     pub fn differences<'a>(
         &'a self,
         other: &'a AllInFlight,
@@ -75,7 +75,7 @@ impl AllInFlight {
         keys.insert(key, effect);
     }
 
-    /// Removes the effect that was applied, unless there is a newer one.
+    /// Stops tracking a write that has been applied, unless the key has a newer write in flight.
     pub fn remove(&mut self, keyspace: KeyspaceNumber, key: &[u8], applied: Sequence) {
         if self.get(keyspace, key).is_none_or(|effect| effect.sequence != applied) {
             return;
@@ -90,7 +90,8 @@ impl AllInFlight {
         }
     }
 
-    /// Removes the effects on all such keys of a keyspace other than the default one.
+    /// Discards the in-flight writes whose keys satisfy `is_removed`. The keyspace must not be the
+    /// default one.
     pub fn remove_all(&mut self, keyspace: KeyspaceNumber, is_removed: impl Fn(&[u8]) -> bool) {
         if let Some(keys) = self.others.get_mut(&keyspace) {
             keys.retain(|key, _| !is_removed(key));
@@ -100,7 +101,7 @@ impl AllInFlight {
         }
     }
 
-    /// Removes all effects on a keyspace that is cleared.
+    /// Discards all in-flight writes of a keyspace that is being cleared.
     pub fn clear(&mut self, keyspace: KeyspaceNumber) {
         match keyspace {
             KeyspaceNumber::DEFAULT => self.default.clear(),
@@ -109,7 +110,8 @@ impl AllInFlight {
     }
 }
 
-/// Removes a key. Shrinks a table that a large batch has left sparse, because transactions copy it.
+/// Removes a key, and shrinks the map if a large batch has left it sparse, because transactions
+/// have to copy it.
 fn remove_from(keys: &mut Keys, key: &[u8]) {
     const SMALL: usize = 1 << 14;
     keys.remove(key);

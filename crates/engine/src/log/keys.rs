@@ -1,4 +1,4 @@
-//! The keys in the log, as an ordered index compares them.
+//! Gives ordered indexes access to the keys in the log, for comparisons.
 
 use std::cmp::Ordering;
 
@@ -11,7 +11,7 @@ use crate::reclaim::Guard;
 /// Reads keys of records that an index refers to.
 pub struct LogKeys<'a> {
     pub segments: &'a Segments,
-    /// The thread has been pinned since it read the index.
+    /// An epoch pin, which must have been held since the locations were read from the index.
     pub guard: &'a Guard,
 }
 

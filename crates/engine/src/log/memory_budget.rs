@@ -1,4 +1,4 @@
-//! How much memory the records of a store may use, and how the two caches share it.
+//! Splits a store's memory budget between the page cache and the record cache.
 //!
 //! ```text
 //!  length of the log, in budgets   0 ─────── 1 ───────────────── 1⅔ ─────────────▶
@@ -6,11 +6,13 @@
 //!  a missing record is read                  through the page cache │ directly
 //! ```
 //!
-//! While the log fits, the page cache holds all of it, and nothing else is worth any work. While most
-//! of it fits, the page cache is still the better cache, as it has no overhead for each record.
+//! While the log fits in the budget, the page cache holds all of it and no other cache is needed.
+//! While most of it fits, the page cache is still the better choice, because it has no per-record
+//! overhead. The record cache therefore grows only as the log outgrows the budget.
 //!
-//! Evicted records leave holes between the others, which the allocator cannot return to the operating
-//! system. So the page cache absorbs small losses of budget, and a large loss empties the record cache.
+//! Evicting records leaves holes in the heap that the allocator cannot return to the operating
+//! system. Small reductions of the budget are therefore absorbed by the page cache, while a large
+//! one empties the record cache.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -20,41 +22,44 @@ use super::record_cache::RecordCache;
 use crate::disk::return_free_memory;
 use crate::reclaim;
 
-/// The cache grows if its capacity would rise by more than 1/n.
+/// The record cache grows only if its capacity would rise by more than 1/32.
 const LEAST_GROWTH: u64 = 32;
-/// It shrinks if its capacity would fall by more than 1/n.
+/// The record cache shrinks only if its capacity would fall by more than 1/5.
 const LEAST_LOSS: u64 = 5;
-/// The smallest capacity, as a part of the largest.
+/// The record cache's minimum capacity is its maximum capacity divided by this value.
 const SMALLEST_PART: u64 = 16;
-/// A smaller cache might evict a record before its request has run again.
+/// Minimum cache capacity in bytes for using direct reads. A smaller cache might evict a record
+/// before its request is retried.
 const ENOUGH_FOR_DIRECT_READS: u64 = 4 << 20;
-/// A cache with fewer bytes is not emptied for the sake of its memory.
+/// A record cache smaller than this many bytes is not worth emptying just to release its memory.
 const WORTH_RETURNING: u64 = 8 << 20;
 
-/// The memory for the page cache and the record cache together.
+/// The combined memory budget of the page cache and the record cache.
 #[derive(Debug)]
 pub struct MemoryBudget {
     bytes: AtomicU64,
     is_exceeded: AtomicBool,
     reads_directly: AtomicBool,
-    /// Created when the budget is first exceeded.
+    /// The record cache, which is created when the log first exceeds the budget.
     cache: OnceLock<RecordCache>,
-    /// Locked while the capacity changes.
+    /// The size of the record cache. The lock is held while the cache is resized.
     size: Mutex<CacheSize>,
-    /// Number of reads of records that were not in memory. One read may have many adjacent records.
+    /// Number of disk reads for records that were not in memory. One read may cover many adjacent
+    /// records.
     pub disk_reads: AtomicU64,
-    /// Bytes that a direct read takes before it knows the length of its record.
+    /// Number of bytes that a direct read fetches before the length of its record is known.
     pub usual_length: AtomicU64,
     pub(super) checked_starts: CheckedParts,
-    /// Separate, because the many pieces of a few values would displace all starts.
+    /// Fingerprints of verified value pieces. They have their own cache, because the many pieces of
+    /// a few values would otherwise evict all of `checked_starts`.
     pub(super) checked_pieces: CheckedParts,
 }
 
-/// In bytes.
+/// The capacity and peak usage of the record cache, in bytes.
 #[derive(Debug, Default)]
 struct CacheSize {
     capacity: u64,
-    /// The most that the entries have taken since the cache was emptied.
+    /// The highest memory usage since the cache was last emptied.
     peak: u64,
 }
 
@@ -77,24 +82,25 @@ impl MemoryBudget {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Takes effect with the next [`compare`](MemoryBudget::compare).
+    /// Sets the budget in bytes. It takes effect at the next call to
+    /// [`compare`](MemoryBudget::compare).
     #[cfg(feature = "server")]
     pub fn set(&self, bytes: u64) {
         self.bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Whether the log did not fit when it was last compared.
+    /// Returns whether the log exceeded the budget at the last check.
     #[inline]
     pub fn is_exceeded(&self) -> bool {
         self.is_exceeded.load(Ordering::Relaxed)
     }
 
-    /// Whether a single missing record is read past the page cache.
+    /// Returns whether individual cache misses are read with direct I/O, bypassing the page cache.
     pub fn reads_directly(&self) -> bool {
         self.reads_directly.load(Ordering::Relaxed)
     }
 
-    /// The record cache. `None` while the log fits.
+    /// Returns the record cache, or `None` while the log fits in the budget.
     #[inline]
     pub fn cache(&self) -> Option<&RecordCache> {
         if self.is_exceeded() { self.cache.get() } else { None }
@@ -116,7 +122,8 @@ impl MemoryBudget {
             return;
         }
         let cache = self.cache.get_or_init(|| RecordCache::new(largest));
-        // The tables of a cache that was off were laid out for another budget.
+        // Rebuild a cache that was disabled, because its hash tables were sized for a different
+        // budget.
         let was_off = std::mem::replace(capacity, wanted) == 0;
         if was_off || wanted == 0 || *peak > wanted.max(WORTH_RETURNING) {
             cache.replace(largest.max(1));

@@ -1,12 +1,17 @@
-//! Reads that fail instead of waiting for the disk, and the records that they have missed.
+//! Non-blocking reads, which fail instead of waiting for the disk.
+//!
+//! A thread that serves many clients must not stall on one cold record. It can therefore disallow
+//! waiting, so that such a read fails and is recorded as a *miss*. Another thread fetches the
+//! missed records into memory, and the read is retried.
 //!
 //! ```text
 //!  thread that serves many   read ─▶ not in memory: fails, and is noted ─▶ take ┐    ┌▶ read again
 //!  another thread                                                               └ fetch ┘
 //! ```
 //!
-//! The state belongs to the thread, so it reaches each read without a parameter. Writes must never
-//! run while waiting is refused: they could not apply what they have appended.
+//! The mode is thread-local, so it does not have to be passed to each read. Writes must never run
+//! while waiting is disallowed, because they might be unable to apply what they have already
+//! appended.
 
 #![cfg_attr(not(feature = "server"), allow(dead_code, reason = "only servers refuse to wait"))]
 
@@ -19,11 +24,12 @@ use crate::ids::{Location, SegmentId};
 use crate::log::{Segment, Segments, read_ahead};
 use crate::reclaim::{Guard, pin};
 
-/// Maximum number of misses that a thread notes. The next attempt notes the others.
+/// Maximum number of cache misses that a thread records. Any others are recorded when the read is
+/// retried.
 const MAX_NOTED: usize = 4096;
-/// Maximum number of direct reads of one request at a time. Each has a buffer, and may open a file.
+/// Maximum number of concurrent direct reads per request. Each needs a buffer and may open a file.
 const MAX_DIRECT_READS: usize = 32;
-/// Bytes before and after a record that are read with it if a search needs its neighbours.
+/// Number of bytes read on each side of a record when a search is likely to need its neighbors.
 const NEIGHBOURHOOD: u64 = 8 << 10;
 
 thread_local! {
@@ -35,7 +41,7 @@ thread_local! {
 /// Whether reads may wait for the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Waiting {
-    /// A read takes as long as the disk needs.
+    /// Reads block for as long as the disk takes.
     Allowed,
     /// A read of a record that is not in memory fails with
     /// [`Error::NotInMemory`](crate::Error::NotInMemory), and adds it to the [`Misses`] of its thread.
@@ -43,14 +49,15 @@ pub enum Waiting {
 }
 
 impl Waiting {
-    /// Applies to the reads of this thread in `read`, which must not write to a store.
+    /// Runs `read` with this mode applied to the current thread's reads. `read` must not write to a
+    /// store.
     #[inline(always)]
     pub fn during<T>(self, read: impl FnOnce() -> T) -> T {
         let _restored = (self == Waiting::Refused).then(|| Restored(WAITING.replace(self)));
         read()
     }
 
-    /// Lets the reads of this thread in `read` wait, even if its caller has refused that.
+    /// Runs `read` with disk waits allowed, even if an outer scope has disallowed them.
     pub(crate) fn regardless<T>(read: impl FnOnce() -> T) -> T {
         let _restored = Restored(WAITING.replace(Waiting::Allowed));
         read()
@@ -62,7 +69,7 @@ impl Waiting {
     }
 }
 
-/// Restores the former state of the thread, also after a panic.
+/// Restores the thread's previous waiting mode when dropped, including after a panic.
 struct Restored(Waiting);
 
 impl Drop for Restored {
@@ -72,9 +79,9 @@ impl Drop for Restored {
     }
 }
 
-/// In `read`, a record of more than `bytes` fails with [`Error::LongRecord`](crate::Error::LongRecord).
-/// The first read checks all bytes of its record, even if the caller needs only its start.
-/// `read` must not write to a store.
+/// Runs `read` so that reading a record longer than `bytes` fails with
+/// [`Error::LongRecord`](crate::Error::LongRecord). The first read of a record verifies all of its
+/// bytes, even if only its start is needed. `read` must not write to a store.
 #[inline(always)]
 pub fn with_longest_record<T>(bytes: usize, read: impl FnOnce() -> T) -> T {
     struct Restored(usize);
@@ -92,20 +99,21 @@ pub(super) fn is_too_long(record_length: usize) -> bool {
     record_length > LONGEST_RECORD.get()
 }
 
-/// What a read needs besides its record. That decides which cache gets the record.
+/// How much data a read needs around its record, which determines the cache that receives it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// Nothing: the record cache keeps it.
+    /// Only the record is needed, so it goes into the record cache.
     Record,
-    /// The other records of a range, which the page cache keeps.
+    /// The record is part of a range scan, so it goes into the page cache.
     Range,
-    /// The records around it, as a search in sorted records does.
+    /// The surrounding records are needed too, as in a search through sorted records.
     Neighbours,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Miss {
-    /// Another segment may have the slot of the location by the time of the fetch.
+    /// The ID of the segment, which is needed because its slot may have been reused by the time of
+    /// the fetch.
     segment: SegmentId,
     location: Location,
     need: Need,
@@ -116,7 +124,7 @@ impl Miss {
         Miss { segment: segment.id, location: segment.location(offset), need }
     }
 
-    /// `None` if compaction has removed the segment.
+    /// Returns the record's segment, or `None` if compaction has removed it.
     fn segment<'g>(&self, segments: &'g Segments, guard: &'g Guard) -> Option<&'g Segment> {
         segments.get(self.location, guard).map(|it| &**it).filter(|it| it.id == self.segment)
     }
@@ -125,7 +133,8 @@ impl Miss {
         Segment::are_adjacent(&self.location, &next.location)
     }
 
-    /// `next` is in the same segment.
+    /// Returns whether this miss is part of a range and starts on the same page as `next`, which
+    /// must be in the same segment.
     fn shares_page_of_range(&self, next: &Miss) -> bool {
         self.need == Need::Range && self.location.offset() / PAGE == next.location.offset() / PAGE
     }
@@ -147,17 +156,18 @@ impl Miss {
     }
 }
 
-/// Records that were not in memory. [`KvStore::fetch`](crate::KvStore::fetch) reads them.
+/// The records that non-blocking reads did not find in memory. Pass them to
+/// [`KvStore::fetch`](crate::KvStore::fetch) to load them.
 #[derive(Debug)]
 pub struct Misses(Vec<Miss>);
 
 impl Misses {
-    /// Whether this thread has missed a record since the last [`take`](Misses::take).
+    /// Returns whether this thread has recorded a miss since the last [`take`](Misses::take).
     pub fn exist() -> bool {
         NOTED.with_borrow(|noted| !noted.is_empty())
     }
 
-    /// Removes the misses of this thread, and returns them.
+    /// Removes and returns the misses recorded by this thread.
     pub fn take() -> Misses {
         Misses(NOTED.take())
     }
@@ -171,22 +181,24 @@ impl Misses {
         });
     }
 
-    /// A single record that the record cache should have.
+    /// Creates a request to load a single record into the record cache.
     pub(crate) fn of_record(segment: &Segment, offset: u64) -> Misses {
         Misses(vec![Miss::new(segment, offset, Need::Record)])
     }
 
-    /// Whether this is one record, so that its fetch is too short to delay others.
+    /// Returns whether only a single record is missing, in which case the fetch is too short to
+    /// delay others.
     pub fn is_single_record(&self) -> bool {
         matches!(self.0[..], [Miss { need: Need::Record, .. }])
     }
 
-    /// Whether nothing is left to fetch.
+    /// Returns whether there is nothing left to fetch.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Reads the records, all at the same time. Errors are left to the reads that follow.
+    /// Loads all missed records concurrently. Errors are ignored, because the retried reads will
+    /// report them.
     pub(crate) fn fetch(mut self, segments: &Segments) {
         self.0.sort_unstable_by_key(|miss| miss.location);
         self.0.dedup_by_key(|miss| miss.location);
@@ -208,16 +220,16 @@ impl Misses {
         }
         for run in self.0.chunk_by(Miss::is_next_to) {
             segments.memory.disk_reads.fetch_add(1, Ordering::Relaxed);
-            // Reading the last record of a page brings in the others.
+            // Reading the last record on a page also loads the earlier ones.
             for misses in run.chunk_by(Miss::shares_page_of_range) {
                 misses[misses.len() - 1].wait(segments);
             }
         }
     }
 
-    /// Reads records into the record cache, past the page cache and all at the same time. That takes
-    /// less than half of the CPU time of a read through the page cache. Misses remain for long records
-    /// and failed reads.
+    /// Loads records into the record cache with concurrent direct reads, which take less than half
+    /// the CPU time of reads through the page cache. Large records and failed reads remain in their
+    /// miss lists.
     pub(crate) fn fetch_directly<'m>(
         all: impl IntoIterator<Item = &'m mut Misses>,
         segments: &Segments,

@@ -1,5 +1,8 @@
-//! The log: a list of segments. Records are appended to the newest one, and one sync serves many
-//! writers.
+//! The append-only log, which holds all of a store's data in a series of segment files.
+//!
+//! Writes are appended to the active segment, and a single sync serves many writers. When the
+//! active segment is full, it is sealed and a new one takes over. Compaction writes to separate
+//! *survivor* segments.
 //!
 //! ```text
 //!   sealed            sealed            sealed            open (active)
@@ -9,20 +12,24 @@
 //!                                                         synced ≤ applied ≤ end ≤ allocated
 //! ```
 //!
-//! [`segment`] is one file, and [`scan`] reads its records in order. [`segments`] is the set of all
-//! segments; only this module writes the manifest. [`append`] adds batches under the lock of the
-//! log's [`end`], and [`commit`] makes them durable with one sync for all waiting writers.
-//! [`in_flight`] has the effects that readers do not see until then. [`read_ahead`] starts reading
-//! records before they are needed. [`keys`] compares keys for ordered indexes. [`reserve`] keeps
-//! free space for operations that must work on a full disk. [`sections`] knows where the records of
-//! some keys are. [`memory_budget`] sizes the [`record_cache`], and [`misses`] has the records for
-//! which a thread has refused to wait.
+//! **Files.** [`segment`] represents one file, and [`scan`] reads its records sequentially.
+//! [`segments`] manages the set of all segments, and is the only module that writes the manifest.
+//! [`reserve`] sets disk space aside for operations that must work on a full disk.
+//!
+//! **Writing.** [`append`] adds batches while holding the lock on the log's [`end`], and [`commit`]
+//! makes them durable with one sync for all waiting writers. Until then, their effects are tracked
+//! in [`in_flight`] and are invisible to readers.
+//!
+//! **Reading.** [`read_ahead`] starts reading records before they are needed, [`keys`] compares
+//! keys for ordered indexes, and [`sections`] locates the records of a subset of the keys.
+//! [`memory_budget`] sizes the [`record_cache`], and [`misses`] collects the records that a
+//! non-blocking read did not find in memory.
 //!
 //! # Invariants
-//! - Bytes below `end` of a segment never change.
-//! - Segments are synced in the order of their ids. So a byte known to be synced proves that all
-//!   earlier segments of the log are synced.
-//! - A sealed segment is complete and synced, and never written again.
+//! - The bytes below a segment's `end` never change.
+//! - Segments are synced in ID order, so a byte that is known to be synced proves that all earlier
+//!   log segments are synced.
+//! - A sealed segment is complete and synced, and is never written again.
 
 pub mod append;
 mod checked_parts;

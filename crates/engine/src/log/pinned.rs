@@ -1,8 +1,8 @@
-//! Bytes of a segment that are borrowed for longer than a read.
+//! Zero-copy borrows of values that outlive a single read.
 //!
-//! Compaction deletes whole files, which does not affect their mappings. But on a full disk it also
-//! truncates files, and that would take the pages away. So a segment counts the borrowed ranges, and
-//! is not truncated as long as there are any.
+//! Compaction normally deletes whole files, which does not affect existing mappings. On a full
+//! disk, however, it also truncates files, which would invalidate borrowed pages. Each segment
+//! therefore counts its borrows, and is not truncated while there are any.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::limits::LONG_VALUE;
 use crate::log::Segment;
 use crate::reclaim::Guard;
 
-/// A value in the mapping of a segment.
+/// A value borrowed from the memory mapping of a segment.
 #[derive(Debug)]
 pub struct PinnedBytes {
     segment: Arc<Segment>,
@@ -21,9 +21,9 @@ pub struct PinnedBytes {
 }
 
 impl PinnedBytes {
-    /// Borrows `value`, which was just read from the record at `offset`. The caller has been pinned
-    /// since it found the record. `None` if a copy is better, if the value is compressed, or if
-    /// the file is not mapped.
+    /// Borrows `value`, which was just read from the record at `offset`. The caller must have
+    /// stayed pinned since it found the record. Returns `None` if the value is small enough to
+    /// copy, is compressed, or is in an unmapped file.
     pub fn new(
         segment: &Arc<Segment>,
         guard: &Guard,
@@ -48,7 +48,7 @@ impl PinnedBytes {
         bytes.expect("a file stays mapped, and is not truncated while it is pinned")
     }
 
-    /// Whether all pages of the file that were used so far could be loaded.
+    /// Returns whether every page of the file accessed so far was loaded successfully.
     pub fn is_intact(&self) -> bool {
         !self.file.has_faulted()
     }

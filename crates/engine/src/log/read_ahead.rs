@@ -1,9 +1,9 @@
-//! Reads records ahead of their use.
+//! Explicit read-ahead for callers that read many records.
 //!
-//! Sealed segments are mapped without read-ahead, because the neighbours of a record are seldom
-//! needed. So the first access to each page reads 4 KiB and waits for the device. Callers that read
-//! many records announce them first. The device then handles many requests at a time, and records
-//! close to each other become one request:
+//! Sealed segments are mapped without kernel read-ahead, because a record's neighbors are rarely
+//! needed. The first access to each page therefore reads 4 KiB and waits for the device. By
+//! announcing records in advance, a caller lets the device process many requests concurrently, and
+//! nearby records are merged into one request:
 //!
 //! ```text
 //!  records     ▪▪ ▪  ▪▪▪              ▪            ▪ ▪▪ ▪
@@ -16,22 +16,22 @@ use crate::ids::Location;
 use crate::log::Segments;
 use crate::reclaim::pin;
 
-/// Approximate number of bytes announced at once. The next batch is announced while one is being
-/// read.
+/// Approximate size in bytes of one read-ahead batch. The next batch is requested while the current
+/// one is being consumed.
 const BATCH: u64 = 4 << 20;
 /// Maximum distance between two records that are read with one request, in bytes.
 const MAX_DISTANCE: u64 = 16 << 10;
-/// Bytes to announce for a record, whose length is not yet known.
+/// Number of bytes to read ahead for a record whose length is not yet known.
 const RECORD: u64 = 4 << 10;
 
-/// Announces records that are read in order, always at least one batch ahead of the reader.
+/// Issues read-ahead for a list of records, always staying at least one batch ahead of the reader.
 #[derive(Debug)]
 pub struct ReadAhead {
     /// Maximum distance between two records that are read with one request, in bytes.
     distance: u64,
-    /// Number of records announced.
+    /// Number of records for which read-ahead has been issued.
     announced: usize,
-    /// The next batch is announced when this record is read.
+    /// The index of the record whose read triggers the next batch of read-ahead.
     due: usize,
 }
 
@@ -42,13 +42,14 @@ impl Default for ReadAhead {
 }
 
 impl ReadAhead {
-    /// Reads two records with one request if they are at most `distance` bytes apart.
+    /// Creates a read-ahead state that merges records up to `distance` bytes apart into one
+    /// request.
     pub fn with_distance(distance: u64) -> ReadAhead {
         ReadAhead { distance, announced: 0, due: 0 }
     }
 
-    /// Call this before reading record `next` of `records`. `place` returns the location of a
-    /// record.
+    /// Issues any read-ahead that is due before `records[next]` is read. `place` maps a record to
+    /// its location.
     #[inline]
     pub fn reach<T>(
         &mut self,
@@ -66,7 +67,7 @@ impl ReadAhead {
     }
 }
 
-/// Records to read in a given order, with read-ahead.
+/// A queue of records that issues read-ahead as it is consumed.
 #[derive(Debug)]
 pub struct ReadQueue<T = Location> {
     records: Vec<T>,
@@ -93,7 +94,7 @@ impl<T: Copy + Into<Location>> ReadQueue<T> {
         *self = ReadQueue::new(Vec::new());
     }
 
-    /// The record to read now.
+    /// Returns the next record to read, and issues read-ahead for later ones.
     #[inline]
     pub fn pop(&mut self, segments: &Segments) -> Option<T> {
         let record = *self.records.get(self.next)?;
@@ -103,7 +104,8 @@ impl<T: Copy + Into<Location>> ReadQueue<T> {
     }
 }
 
-/// Starts reading the records at `places`. Ignores those whose segment was removed.
+/// Starts reading the records at the given locations in the background, ignoring those whose
+/// segment has been removed.
 pub fn announce(segments: &Segments, places: Vec<Location>) {
     announce_parts(segments, parts(places, MAX_DISTANCE));
 }
@@ -117,7 +119,7 @@ fn announce_parts(segments: &Segments, parts: Vec<(Location, Range<u64>)>) {
     }
 }
 
-/// The first of `places` that take about [`BATCH`] bytes in total, and at least one.
+/// Returns the leading locations that add up to about [`BATCH`] bytes, and always at least one.
 fn first_batch(places: impl Iterator<Item = Location>, most: u64) -> Vec<Location> {
     let mut batch: Vec<Location> = Vec::new();
     let mut bytes: u64 = 0;
@@ -132,14 +134,15 @@ fn first_batch(places: impl Iterator<Item = Location>, most: u64) -> Vec<Locatio
     batch
 }
 
-/// The parts of files that hold the records at `places`, each with its first place.
+/// Coalesces nearby locations into byte ranges, each paired with its first location.
 fn parts(mut places: Vec<Location>, most: u64) -> Vec<(Location, Range<u64>)> {
     places.sort_unstable();
     let runs = places.chunk_by(|place, next| short_distance(*place, *next, most).is_some());
     runs.map(|run| (run[0], run[0].offset()..run[run.len() - 1].offset() + RECORD)).collect()
 }
 
-/// The distance between two records if they are close to each other in one segment.
+/// Returns the distance between two records if they are in the same segment and at most `most`
+/// bytes apart.
 fn short_distance(from: Location, to: Location, most: u64) -> Option<u64> {
     let distance = to.offset().checked_sub(from.offset())?;
     (from.slot() == to.slot() && distance <= most).then_some(distance)
@@ -178,7 +181,7 @@ mod tests {
         const STEP: u64 = 8 << 10;
         let options = Options::tiny().disk(Arc::new(SimDisk::new()));
         let store = KvStore::open_with("/store", options).unwrap();
-        // No segment has this slot.
+        // No segment occupies this slot, so nothing is actually read.
         let places: Vec<Location> = (1..10_000).map(|number| place(900, number * STEP)).collect();
         let mut ahead = ReadAhead::default();
         for next in 0..places.len() {

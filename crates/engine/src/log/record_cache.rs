@@ -1,11 +1,11 @@
-//! Copies of records that were read from the disk.
+//! A cache of individual records that were read from disk.
 //!
-//! The page cache keeps 4 KiB for each hot record. This cache keeps only the record, as it is
-//! stored. A record never changes at its place, and the id of a segment is never used again, so an
-//! entry cannot become wrong: it can only become useless.
+//! The page cache spends 4 KiB on every hot record, whereas this cache holds only the record
+//! itself, in its stored form. Entries never need to be invalidated for correctness, because
+//! records are immutable and segment IDs are never reused.
 //!
-//! The policy is that of `quick_cache`: a new entry leaves again soon unless it is used a second
-//! time. So a scan over cold keys does not displace the hot ones.
+//! Eviction follows the policy of `quick_cache`, which drops a new entry soon unless it is used a
+//! second time. A scan over cold keys therefore does not evict the hot ones.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,22 +18,24 @@ use crate::ids::{ALIGNMENT, SegmentId};
 use crate::limits::MAX_SEGMENT_SIZE;
 use crate::reclaim::{Guard, Published, pin};
 
-/// Longer records fill their pages, so the page cache keeps them at no loss.
+/// Maximum size in bytes of a cached record. Larger records fill whole pages, so the page cache
+/// holds them just as efficiently.
 pub const LONGEST: u64 = 16 << 10;
-/// Bytes that an entry takes besides its record: in the tables, and for the allocator.
+/// Per-entry overhead of the hash tables and the allocator, in bytes.
 const OVERHEAD: u64 = 112;
 /// The weight of a typical entry, which determines how many evicted keys the policy remembers.
 const USUAL_WEIGHT: u64 = 512;
-/// Bytes of each independently locked part. A part stops its readers while its table grows.
+/// Capacity in bytes of each independently locked cache shard. A shard blocks its readers while its
+/// table grows.
 const SHARD_BYTES: u64 = 4 << 20;
 const MAX_SHARDS: u64 = 1024;
-/// The share of the capacity for entries that were used again.
+/// Fraction of the capacity reserved for entries that have been used more than once.
 const HOT_SHARE: f64 = 0.9;
-/// Uses of an entry count only after so many later insertions. Earlier ones are those of the request
-/// for which it was read.
+/// An access counts as reuse only after this many further insertions. Earlier accesses are
+/// attributed to the request that loaded the entry.
 const SAME_REQUEST: u32 = 1024;
 
-/// The place of a record.
+/// Identifies a cached record by its segment ID and offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Place(u64);
 
@@ -47,7 +49,7 @@ impl Place {
 #[derive(Clone)]
 struct Entry {
     record: Arc<[u8]>,
-    /// Number of insertions before this one. It wraps around.
+    /// The value of the wrapping insertion counter when this entry was added.
     inserted: u32,
 }
 
@@ -74,10 +76,12 @@ fn no_entries(capacity: u64) -> Entries {
 }
 
 pub struct RecordCache {
-    /// Replaced as a whole, because its tables never shrink.
+    /// The underlying cache. It is replaced entirely to free memory, because its tables never
+    /// shrink.
     entries: Published<Entries>,
     insertions: AtomicU32,
-    /// See [`SAME_REQUEST`]. Less in a small cache, where an entry would not last that long.
+    /// The effective [`SAME_REQUEST`] threshold, which is lower in a small cache because entries
+    /// would not survive that long.
     same_request: u32,
 }
 
@@ -88,7 +92,7 @@ impl fmt::Debug for RecordCache {
 }
 
 impl RecordCache {
-    /// A cache for `capacity` bytes. It takes them only as it fills.
+    /// Creates a cache of `capacity` bytes. Memory is only allocated as the cache fills.
     pub fn new(capacity: u64) -> RecordCache {
         RecordCache {
             entries: Published::new(no_entries(capacity)),
@@ -102,7 +106,7 @@ impl RecordCache {
         self.entries.load(guard).expect("there are always entries")
     }
 
-    /// The bytes of a record. Counts as a use.
+    /// Returns the bytes of a cached record, and counts the access for the eviction policy.
     #[inline]
     pub fn get(&self, place: Place) -> Option<Arc<[u8]>> {
         let guard = pin();
@@ -117,37 +121,39 @@ impl RecordCache {
         self.entries(&pin()).contains_key(&place)
     }
 
-    /// Adds a record whose checksum matches.
+    /// Adds a record whose checksum has been verified.
     pub fn insert(&self, place: Place, record: Arc<[u8]>) {
         let inserted = self.insertions.fetch_add(1, Ordering::Relaxed);
         self.entries(&pin()).insert(place, Entry { record, inserted });
     }
 
-    /// Returns whether there was such an entry.
+    /// Removes a record from the cache. Returns whether it was present.
     pub fn remove(&self, place: Place) -> bool {
         self.entries(&pin()).remove(&place).is_some()
     }
 
-    /// Evicts entries until the others fit.
+    /// Changes the capacity, evicting entries as necessary.
     pub fn resize(&self, capacity: u64) {
         self.entries(&pin()).set_capacity(capacity);
     }
 
-    /// Frees all entries, and their tables once their readers have left.
+    /// Replaces the cache with an empty one. Entries are freed immediately, and the old tables once
+    /// their readers have finished.
     pub fn replace(&self, capacity: u64) {
         let guard = pin();
         let old = self.entries(&guard);
         self.entries.replace(Some(no_entries(capacity)), &guard);
-        // Otherwise a worker might free them.
+        // Free the entries now, because deferred reclamation might leave that work to a worker
+        // thread.
         old.clear();
     }
 
-    /// The memory of all entries in bytes.
+    /// Returns the memory used by all entries, in bytes.
     pub fn bytes(&self) -> u64 {
         self.entries(&pin()).weight()
     }
 
-    /// Number of entries.
+    /// Returns the number of cached records.
     pub fn records(&self) -> u64 {
         self.entries(&pin()).len() as u64
     }
@@ -163,7 +169,8 @@ mod tests {
         Place::new(SegmentId(1 + number / 1000), number % 1000 * USUAL_WEIGHT)
     }
 
-    /// Reads as a server does: after a miss, the request runs again. Returns whether it was a hit.
+    /// Simulates a server read, which is retried after a miss. Returns whether the first attempt
+    /// was a hit.
     fn read(cache: &RecordCache, number: u64) -> bool {
         let is_hit = cache.get(place(number)).is_some();
         if !is_hit {

@@ -1,33 +1,35 @@
-//! Reserves disk space, so that a store on a full disk can still be emptied.
+//! Reserves disk space, so that data can still be deleted when the disk is full.
 //!
-//! Freeing space needs space: a remove appends a record, and compaction copies live records before
-//! it deletes a segment. The store therefore keeps a file without content, which it truncates when
-//! nothing else is free. The file grows back before any other file of the store may grow.
+//! Freeing space requires space: a removal appends a tombstone, and compaction copies live records
+//! before it deletes a segment. The store therefore keeps a placeholder file, which it truncates
+//! when nothing else is free. That file must grow back before any other file of the store may grow.
 //!
 //! ```text
 //!  volume:  log, checkpoint, … │ free │ updates │ removes │ compaction │ manifest
 //!                                     └────────────── the reserve ───────────────┘
 //! ```
 //!
-//! Each write has a [`Claim`], which says how far into the reserve it may reach. Whether the write
-//! is accepted depends only on the *spare* space, which is the free space and the reserve together,
-//! and on the *garbage* that compaction can free. No permission is remembered between writes.
+//! Each write carries a [`Claim`], which determines how far into the reserve it may reach. Whether
+//! the write is accepted depends only on the *spare* space (the free space plus the reserve) and on
+//! the *garbage* that compaction can reclaim. No allowance is carried over between writes.
 //!
 //! # Invariants
-//! - The file has no content. After a crash it may be missing, shorter or longer.
+//! - The file contains no data. After a crash, it may be missing, shorter or longer.
 //! - A write that grows the store is accepted only while the reserve is complete, and an update
-//!   leaves the share for removes. So live data does not occupy that share, except for a
-//!   [`Claim::Remainder`] until the data that it replaces has been removed.
-//! - A remove leaves compaction its share, or half of the spare space and the garbage together if
-//!   that is less. A remove creates at least as much garbage as it writes, so no number of removes
-//!   lowers this limit, and compaction never plans to use more than the limit.
+//!   leaves the share for removals untouched. Live data therefore never occupies that share, except
+//!   for a [`Claim::Remainder`] until the data that it replaces has been removed.
+//! - A removal leaves compaction its share, or half the sum of spare space and garbage if that is
+//!   less. Because a removal creates at least as much garbage as it writes, no number of removals
+//!   can lower this limit, and compaction never plans to use more than the limit.
 //!
-//! It follows that compaction can always continue, and that it gives back all that removes have
-//! taken. Once it has done so, a remove can use half of the spare space again. This also holds for a
-//! store that never had a complete reserve, such as a copy on a volume that is barely large enough.
+//! It follows that compaction can always make progress, and that it gives back all the space that
+//! removals have used. After that, a removal can again use half of the spare space. This holds even
+//! for a store that never had a complete reserve, such as a copy on a volume that is barely large
+//! enough.
 //!
-//! Compaction cannot move a value that is larger than its share, or free what precedes that value in
-//! its segment. As the one exception to the limit, the removal of such a value may use that share.
+//! Compaction cannot move a value that is larger than its share, or free anything that precedes
+//! such a value in its segment. As the only exception to the limit, removing such a value may use
+//! compaction's share.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -41,18 +43,19 @@ use crate::names::Names;
 
 /// Allocation unit of file systems, in bytes.
 const BLOCK: u64 = 4 << 10;
-/// Minimum size of each share, in bytes. A new segment and its first records take a few blocks.
+/// Minimum size in bytes of each share of the reserve, because a new segment and its first records
+/// need a few blocks.
 const MIN_SHARE: u64 = 4 * BLOCK;
-/// Maximum share for removes, in bytes.
+/// Maximum space reserved for removals, in bytes.
 const MAX_FOR_REMOVES: u64 = 192 << 20;
-/// Maximum share for updates, in bytes.
+/// Maximum space reserved for updates, in bytes.
 const MAX_FOR_UPDATES: u64 = 64 << 20;
-/// Tombstones count as garbage once they are more than one in this many bytes of the log. Dropping
-/// them may require rewriting all segments.
+/// Tombstones count as garbage only beyond the log size divided by this value, because dropping
+/// them may require rewriting every segment.
 pub const TOLERATED_TOMBSTONES: u64 = 256;
 /// Maximum free space at which the disk counts as nearly full, in bytes.
 const MAX_MARGIN: u64 = 1 << 30;
-/// Maximum size of the file.
+/// Maximum size of the reserve file in bytes.
 const CAPACITY: u64 = 1 << 30;
 /// Time after which a [request for room](Reserve::request) expires. Without this limit, garbage that
 /// compaction cannot free would hold up all writers indefinitely. It is shorter than the time after
@@ -66,12 +69,13 @@ pub enum Fullness {
     Ample,
     /// The store can grow by less than a tenth.
     Nearly,
-    /// There is space for a few more writes that grow the store. Leaders of replicated logs refuse
-    /// such writes from here on, so that every replica has space for the writes that were accepted.
+    /// There is only room for a few more writes that grow the store. Leaders of replicated logs
+    /// start rejecting such writes at this level, so that every replica has space for those already
+    /// accepted.
     Tight,
-    /// Writes that grow the store are refused. Updates and removes use the reserve.
+    /// Writes that grow the store are rejected. Updates and removals use the reserve.
     Full,
-    /// Live data has used up the share for updates, so only removes are accepted.
+    /// Live data has used up the space reserved for updates, so only removals are accepted.
     Exhausted,
     /// Garbage has taken so much of the reserve that writers should wait for compaction.
     Backlogged,
@@ -85,26 +89,27 @@ pub enum Claim {
     Growth,
     /// A write that changes existing data and may add a little, such as a deadline.
     Update,
-    /// A copy of the part of some data that remains, written so that the whole can be removed
-    /// afterwards. It always leaves space for that removal.
+    /// A copy of the surviving part of some data, written so that the original can then be removed.
+    /// It always leaves enough space for that removal.
     Remainder,
-    /// A write after which the store has no more live data than before. Entries of replicated logs
-    /// also have this claim, because their leader has checked the space.
+    /// A write that does not increase the amount of live data. Replicated log entries also use this
+    /// claim, because their leader has already checked for space.
     Remove,
-    /// Compaction, and the states of replicated logs.
+    /// Output of compaction, or a state record of a replicated log.
     Compaction,
     /// A new version of the manifest.
     Manifest,
 }
 
-/// How the reserve is divided, in bytes. It depends on the size of the log.
+/// The number of reserved bytes for each purpose, which scales with the size of the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Shares {
     updates: u64,
     removes: u64,
     compaction: u64,
     manifest: u64,
-    /// Not reserved. The disk is nearly full if less than this is free.
+    /// The free space below which the disk counts as nearly full. This space is not itself
+    /// reserved.
     margin: u64,
     /// Bytes of the log that compaction can free.
     garbage: u64,
@@ -118,7 +123,7 @@ impl Shares {
         Shares {
             updates: part(64).min(MAX_FOR_UPDATES),
             removes: part(64).min(MAX_FOR_REMOVES),
-            // If this is less than a segment, compaction rewrites segments in parts.
+            // If this share is smaller than a segment, compaction rewrites segments incrementally.
             compaction: part(16).min(segment_size.max(MIN_SHARE)),
             manifest: 4 * BLOCK + 32 * segments,
             margin: part(32).min(MAX_MARGIN),
@@ -126,13 +131,14 @@ impl Shares {
         }
     }
 
-    /// The total size, rounded up so that it seldom changes while the log grows.
+    /// Returns the total size of the reserve in bytes, rounded up so that it rarely changes as the
+    /// log grows.
     pub fn total(&self) -> u64 {
         let total = self.updates + self.removes + self.compaction + self.manifest;
         total.next_multiple_of((total / 8).next_power_of_two().max(BLOCK)).min(CAPACITY)
     }
 
-    /// Returns the space that no remove takes from compaction.
+    /// Returns the space that removals must always leave for compaction.
     fn kept_for_compaction(&self, spare: u64) -> u64 {
         self.compaction.min(spare.saturating_add(self.garbage).saturating_sub(self.manifest) / 2)
     }
@@ -155,12 +161,12 @@ impl Shares {
         spare.saturating_sub(self.left_by(claim, spare))
     }
 
-    /// Whether compaction would add noticeably to the `spare` space.
+    /// Returns whether compaction would noticeably increase the `spare` space.
     fn is_worth_compacting(&self, spare: u64) -> bool {
         self.garbage > self.updates.min(spare) / 4
     }
 
-    /// Returns the state of a disk on which the store cannot grow.
+    /// Returns the fullness level of a disk on which the store can no longer grow.
     fn shortage(&self, spare: u64) -> Fullness {
         let room = self.room(Claim::Update, spare);
         if room < self.updates / 2 && self.is_worth_compacting(spare) {
@@ -223,9 +229,9 @@ struct LastCheck {
 /// Whether the reserve released space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Released {
-    /// There is more free space than before.
+    /// Part of the reserve was turned into free space.
     Some,
-    /// No space is left for this purpose.
+    /// The reserve has no space left for this claim.
     Nothing,
 }
 
@@ -251,7 +257,8 @@ pub struct Reserve {
     last_check: Mutex<LastCheck>,
     /// Whether some of the reserve is in use.
     is_short: AtomicBool,
-    /// The size of the last refused growth in bytes. 0 after a successful growth.
+    /// Size in bytes of the last allocation that failed for lack of space, or 0 if one has
+    /// succeeded since.
     refused: AtomicU64,
     /// Whether the last check found that the store can grow by a tenth or more.
     is_ample: AtomicBool,
@@ -279,16 +286,17 @@ impl Reserve {
         self.last_check.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sets the shares without changing the file.
+    /// Updates the shares without resizing the reserve file.
     pub fn divide(&self, shares: Shares) {
         self.state().shares = shares;
     }
 
-    /// Grows the reserve to the size of `soon`. If there is too little space, takes what there is,
-    /// up to the size of `now`.
+    /// Grows the reserve to the total of `soon`. If there is not enough space, takes what is
+    /// available, up to the total of `now`.
     ///
     /// # Errors
-    /// [`Error::DiskFull`], [`Error::Io`].
+    /// Returns [`Error::DiskFull`] if the reserve could not be fully restored, and [`Error::Io`] on
+    /// other failures.
     pub fn restore(&self, now: Shares, soon: Shares) -> Result<()> {
         let mut state = self.state();
         state.shares = now;
@@ -306,11 +314,12 @@ impl Reserve {
         let held = file.length();
         let failed = |error| Error::io("resize", &self.path, error);
         if held >= soon {
-            // The log has shrunk. A failure to shrink the reserve does not matter.
+            // Shrink the reserve if the log has become much smaller. A failure here is harmless.
             let _ = if held > 2 * soon { file.truncate(soon) } else { Ok(()) };
             return Ok(());
         }
-        // Some file systems search for long if more space is requested than there is.
+        // Check the free space first, because some file systems are slow to reject an allocation
+        // that is too large.
         let free = self.disk.free_space(&self.folder).map_err(failed)?;
         if free >= soon - held {
             return file.allocate(soon).map_err(failed);
@@ -326,7 +335,8 @@ impl Reserve {
         self.disk.free_space(&self.folder).unwrap_or(0)
     }
 
-    /// Returns the shares, and the spare space in bytes.
+    /// Returns the current shares and the spare space, which is the free space plus the reserve, in
+    /// bytes.
     fn measure(&self) -> (Shares, u64) {
         let mut state = self.state();
         let _ = self.open(&mut state, Missing::Leave);
@@ -345,19 +355,20 @@ impl Reserve {
         shares.room(claim, spare.min(shares.total()))
     }
 
-    /// Returns how many bytes compaction can rely on, whatever is written concurrently.
+    /// Returns how many bytes compaction is guaranteed, regardless of concurrent writes.
     pub fn assured_for_compaction(&self) -> u64 {
         let (shares, spare) = self.measure();
         shares.kept_for_compaction(spare).min(shares.room(Claim::Compaction, spare))
     }
 
-    /// Whether compaction would add noticeably to the room for updates and removes.
+    /// Returns whether compaction would noticeably increase the space available for updates and
+    /// removals.
     pub fn is_worth_compacting(&self) -> bool {
         let (shares, spare) = self.measure();
         shares.is_worth_compacting(spare)
     }
 
-    /// Releases about `bytes` for `claim`.
+    /// Shrinks the reserve file by about `bytes`, as far as `claim` allows.
     pub fn release(&self, claim: Claim, bytes: u64) -> Released {
         let mut state = self.state();
         if self.open(&mut state, Missing::Leave).is_err() {
@@ -379,7 +390,7 @@ impl Reserve {
         }
     }
 
-    /// How often compaction has taken reserved space.
+    /// Returns how many times reserved space has been released for compaction.
     pub fn releases_for_compaction(&self) -> u64 {
         self.state().releases_for_compaction
     }
@@ -400,13 +411,13 @@ impl Reserve {
         Ok(())
     }
 
-    /// Whether at least half of the share for removes is left.
+    /// Returns whether at least half of the space reserved for removals is left.
     pub fn takes_removes(&self) -> bool {
         let (shares, spare) = self.measure();
         shares.room(Claim::Remove, spare) >= shares.removes / 2
     }
 
-    /// How full the disk is. Always asks the file system.
+    /// Queries the file system and returns how full the disk is.
     pub fn look(&self) -> Fullness {
         let state = self.state();
         let shares = state.shares;
@@ -435,7 +446,8 @@ impl Reserve {
         fullness
     }
 
-    /// How full the disk is. Asks the file system only if space was not ample at the last check.
+    /// Returns how full the disk is, querying the file system only if space was not ample at the
+    /// last check.
     pub fn fullness(&self) -> Fullness {
         if self.is_ample.load(Ordering::Acquire) {
             return Fullness::Ample;
@@ -466,17 +478,17 @@ impl Reserve {
         self.look();
     }
 
-    /// Size of the reserve in bytes.
+    /// Returns the current size of the reserve file in bytes.
     pub fn held(&self) -> u64 {
         self.state().held()
     }
 
-    /// Whether some of the reserve is in use.
+    /// Returns whether part of the reserve has been used.
     pub fn is_short(&self) -> bool {
         self.is_short.load(Ordering::Acquire)
     }
 
-    /// Records whether the log could grow by `bytes`.
+    /// Records the outcome of an attempt to grow the log by `bytes`.
     pub fn note_growth(&self, bytes: u64, outcome: &Result<()>) {
         match outcome {
             Ok(()) => self.refused.store(0, Ordering::Relaxed),
@@ -487,7 +499,7 @@ impl Reserve {
     }
 }
 
-/// What to do if the reserve does not exist.
+/// Whether to create the reserve file if it does not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Missing {
     Create,

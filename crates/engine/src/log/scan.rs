@@ -1,5 +1,5 @@
-//! Reads the records of a segment in order. It copies large blocks instead of using the mapping: a
-//! scan reads each byte once, so a mapping would gain nothing and could fault.
+//! Reads the records of a segment sequentially. Large blocks are copied rather than mapped, because
+//! a scan reads each byte only once, so a mapping would gain nothing and could fault.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -10,34 +10,36 @@ use crate::limits::MAX_SEGMENT_SIZE;
 use crate::log::segment::Segment;
 use crate::record::{self, Batch, Header, Malformed, Record};
 
-/// Bytes read at once.
+/// Number of bytes read from the file at a time.
 const WINDOW: usize = 256 << 10;
-/// An unwritten page.
+/// A page of zeros, which is what unwritten space contains.
 const PAGE: [u8; 4096] = [0; 4096];
-/// A search gives up after computing checksums of this many times its own range.
+/// The search for the next valid record gives up after checksumming this multiple of the searched
+/// range.
 const SEARCH_EFFORT: u64 = 64;
 
 /// What the scanner found at its position.
 #[derive(Debug)]
 pub enum Step<'a> {
-    /// A record with a valid checksum. The scanner has moved to its end.
+    /// A record with a valid checksum. The scanner has advanced past it.
     Record { offset: u64, length: u64, record: Record<'a> },
-    /// The scanner has reached its end.
+    /// The scanner has reached the end of its range.
     End,
-    /// Not a record. The scanner has not moved.
+    /// The bytes are not a valid record. The scanner has not advanced.
     Bad(Malformed),
 }
 
-/// The result of a search after an invalid place.
+/// The result of searching for a valid record after invalid data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Beyond {
-    /// A valid record. It says that everything below `synced_to` was synced when it was written.
+    /// A valid record was found. It proves that everything below `synced_to` had been synced when
+    /// it was written.
     Record { offset: u64, synced_to: u64 },
-    /// Data other than zeros, but no valid record.
+    /// The rest of the range contains nonzero data, but no valid record.
     Garbage,
-    /// Only zeros.
+    /// The rest of the range contains only zeros.
     Zeros,
-    /// The search gave up: too much data looks like a record and is none.
+    /// The search gave up, because too much data resembled records but failed its checksum.
     Unclear,
 }
 
@@ -50,10 +52,10 @@ pub struct Scanner<'a> {
     end: u64,
     window: Vec<u8>,
     window_start: u64,
-    /// The end of the part that is being read.
+    /// The end of the range set by `seek_part`, beyond which the scanner does not read ahead.
     part_end: u64,
     proven: u64,
-    /// The sequences that records after an invalid place can have, if known.
+    /// The sequence numbers that a record following invalid data can plausibly have, if known.
     plausible: Option<RangeInclusive<Sequence>>,
     on_unreadable: OnUnreadable,
     decompresses: bool,
@@ -64,15 +66,16 @@ pub struct Scanner<'a> {
 /// What to do with a part of the file that the device cannot read.
 #[derive(Debug)]
 enum OnUnreadable {
-    /// The scan fails.
+    /// The scan fails with the I/O error.
     Fail,
-    /// The scan treats it as zeros, page by page, and so as an invalid place. The newest error is
-    /// kept.
+    /// Unreadable pages are treated as zeros, and therefore as invalid data. The most recent error
+    /// is kept.
     Skip(Option<Error>),
 }
 
 impl<'a> Scanner<'a> {
-    /// Scans the records of `segment` from `offset` to `end`, read through `file`.
+    /// Creates a scanner for the records of `segment` between `offset` and `end`, reading from
+    /// `file`.
     pub fn new(segment: &'a Segment, file: &'a dyn DiskFile, offset: u64, end: u64) -> Scanner<'a> {
         Scanner {
             file,
@@ -90,17 +93,18 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// From now on, treats data that the device cannot read as an invalid place.
+    /// Makes the scanner treat unreadable pages as invalid data instead of failing.
     pub fn skip_unreadable(&mut self) {
         self.on_unreadable = OnUnreadable::Skip(None);
     }
 
-    /// From now on, leaves compressed values as they are stored. For scans that use no value of a set.
+    /// Makes the scanner leave values compressed, for scans that do not use the values of `Set`
+    /// records.
     pub fn skip_decompression(&mut self) {
         self.decompresses = false;
     }
 
-    /// The error of the last unreadable place. Returned once.
+    /// Takes the error for the most recently skipped unreadable range, if any.
     pub fn take_unreadable(&mut self) -> Option<Error> {
         match &mut self.on_unreadable {
             OnUnreadable::Skip(error) => error.take(),
@@ -108,16 +112,16 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Limits searches to records written after sequence `last`, and soon after `newest`, as the
-    /// remaining space holds only so many headers. Otherwise a value full of numbers could look
-    /// like many records.
+    /// Restricts searches to sequence numbers above `last`, and no further above `newest` than the
+    /// remaining space has room for records. Otherwise, a value full of integers could resemble
+    /// many record headers.
     pub fn expect_after(&mut self, last: Sequence, newest: Sequence) {
         let most = (self.end - self.offset) / record::HEADER_LENGTH as u64;
         self.plausible = Some(last.next()..=Sequence(last.max(newest).0 + most + 1));
     }
 
-    /// Limits searches to records with sequence `first` or later. Used where an unknown number of
-    /// records was lost.
+    /// Restricts searches to sequence numbers of at least `first`, for when an unknown number of
+    /// records has been lost.
     pub fn expect_from(&mut self, first: Sequence) {
         self.plausible = Some(first..=Sequence(u64::MAX));
     }
@@ -126,7 +130,7 @@ impl<'a> Scanner<'a> {
         self.offset
     }
 
-    /// The highest offset that the records read so far prove to be synced.
+    /// Returns the highest offset that the records read so far prove to have been synced.
     pub fn proven(&self) -> u64 {
         self.proven
     }
@@ -135,15 +139,15 @@ impl<'a> Scanner<'a> {
         self.offset = offset;
     }
 
-    /// Moves to a part, and reads no further ahead than to its end.
+    /// Seeks to the start of `part`, and limits read-ahead to its end.
     pub fn seek_part(&mut self, part: Range<u64>) {
         (self.offset, self.part_end) = (part.start, part.end);
     }
 
-    /// Reads the record at the current position and moves to its end.
+    /// Reads the record at the current position and advances past it.
     ///
     /// # Errors
-    /// [`Error::Io`] if the file cannot be read.
+    /// Returns [`Error::Io`] if the file cannot be read.
     pub fn step(&mut self) -> Result<Step<'_>> {
         if self.offset >= self.end {
             return Ok(Step::End);
@@ -176,12 +180,12 @@ impl<'a> Scanner<'a> {
         Ok(Step::Record { offset, length, record })
     }
 
-    /// Searches after the invalid place at the current position, without moving. Returns the first
-    /// record that `wanted` accepts. `wanted` gets its offset and the offset below which it says
-    /// all was synced.
+    /// Searches past the invalid data at the current position for the first valid record that
+    /// `wanted` accepts, without advancing. `wanted` receives the record's offset and the offset up
+    /// to which it proves the segment synced.
     ///
     /// # Errors
-    /// [`Error::Io`] if the file cannot be read.
+    /// Returns [`Error::Io`] if the file cannot be read.
     pub fn search_beyond(&mut self, wanted: impl Fn(u64, u64) -> bool) -> Result<Beyond> {
         let start = self.offset;
         let mut at = self.offset;
@@ -209,7 +213,8 @@ impl<'a> Scanner<'a> {
                 let salt = self.segment.salt;
                 if header.check(self.bytes(at, size as usize)?, salt, at).is_ok() {
                     let synced_to = header.synced_to(at);
-                    // Without a dictionary, all compressed records are one corrupt place.
+                    // If the dictionary is lost, treat all compressed records as part of a single
+                    // corrupt range.
                     let is_lost = header.is_compressed()
                         && self.decompresses
                         && self.segment.dictionary.get().is_none();
@@ -227,10 +232,11 @@ impl<'a> Scanner<'a> {
         Ok(found)
     }
 
-    /// The start of the next valid record after an invalid place, or the end of the scan.
+    /// Returns the offset of the next valid record after invalid data, or the end of the scan if
+    /// none is found.
     ///
     /// # Errors
-    /// [`Error::Io`] if the file cannot be read.
+    /// Returns [`Error::Io`] if the file cannot be read.
     pub fn next_valid(&mut self) -> Result<u64> {
         Ok(match self.search_beyond(|_, _| true)? {
             Beyond::Record { offset, .. } => offset,
@@ -238,11 +244,13 @@ impl<'a> Scanner<'a> {
         })
     }
 
-    /// If there are zeros at `at`: their end, rounded to a multiple of 8.
+    /// Skips up to a page of zeros at `at`, in multiples of 8 bytes. Returns the new offset, or
+    /// `None` if there are no zeros.
     fn skip_zeros(&mut self, at: u64) -> Result<Option<u64>> {
         let length = (self.end - at).min(PAGE.len() as u64) as usize;
         let bytes = self.bytes(at, length)?;
-        // After a torn tail there are usually whole pages of zeros, so these are compared at once.
+        // A torn tail is usually followed by whole pages of zeros, so compare a full page at a
+        // time.
         if bytes.len() == PAGE.len() && *bytes == PAGE {
             return Ok(Some(at + PAGE.len() as u64));
         }
@@ -253,7 +261,8 @@ impl<'a> Scanner<'a> {
 
     fn header(&mut self, offset: u64) -> Result<std::result::Result<Header, Malformed>> {
         if offset >= MAX_SEGMENT_SIZE {
-            // No record starts here, even if a checksum matches: a location could not refer to it.
+            // No record can start at this offset, even if a checksum matches, because a `Location`
+            // could not address it.
             return Ok(Err(Malformed::Field("place")));
         }
         let length = (self.end - offset).min(record::HEADER_LENGTH as u64) as usize;
@@ -277,7 +286,8 @@ impl<'a> Scanner<'a> {
     }
 
     fn fetch(&self, offset: u64, length: usize) -> Result<Vec<u8>> {
-        // A system call for each short part would be slow, and the operating system would read ahead.
+        // Read short ranges through the mapping, because a system call for each would be slow and
+        // would trigger kernel read-ahead.
         if offset < self.part_end
             && length < WINDOW
             && let Ok(bytes) = self.file.read(offset, length).map(Vec::from)
@@ -289,8 +299,8 @@ impl<'a> Scanner<'a> {
         read.map_err(|error| self.segment.read_error(offset, error))
     }
 
-    /// Reads page by page what can be read of a range with unreadable parts, if the scan skips
-    /// those.
+    /// Rereads a partly unreadable range page by page, substituting zeros for bad pages. Returns
+    /// `error` if the scanner is not set to skip them.
     fn fetch_around(&mut self, offset: u64, length: usize, error: Error) -> Result<Vec<u8>> {
         let OnUnreadable::Skip(newest) = &mut self.on_unreadable else { return Err(error) };
         *newest = Some(error);
@@ -308,7 +318,7 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// Tracks during a scan where complete batches end.
+/// Tracks the end of the last complete batch during a scan.
 #[derive(Debug)]
 pub struct BatchTracker {
     start: u64,
@@ -320,7 +330,7 @@ impl BatchTracker {
         BatchTracker { start: offset }
     }
 
-    /// Notes a record that ends at `end`. Returns whether it completes its batch.
+    /// Processes a record that ends at offset `end`. Returns whether it completes its batch.
     pub fn follow(&mut self, record: &Record<'_>, end: u64) -> bool {
         if record.batch == Batch::Ends {
             self.start = end;
@@ -328,7 +338,7 @@ impl BatchTracker {
         record.batch == Batch::Ends
     }
 
-    /// The start of the current incomplete batch, or of the next batch.
+    /// Returns the start offset of the current incomplete batch, or of the next batch.
     pub fn start(&self) -> u64 {
         self.start
     }

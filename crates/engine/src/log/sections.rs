@@ -1,6 +1,8 @@
-//! Section indexes: where in a segment the records of some keys are, so that a scan reads only those.
+//! Section indexes, which let a scan read only the parts of a segment that contain a given subset
+//! of the keys.
 //!
-//! The application puts each key into a numbered *section*; a cluster uses the slot.
+//! The application assigns each key to a numbered *section*. A cluster uses the key's hash slot.
+//! Each segment's index lists the byte ranges of every section, and moves through these states:
 //!
 //! ```text
 //!  Unknown ─▶ Growing: in memory, follows the segment's end ─ sealed ─▶ Stored: in a file
@@ -10,7 +12,8 @@
 //!
 //! # Invariants
 //! - An index is only a cache of its segment. Without one, the whole segment is read.
-//! - It lists every record that gives a value, live or not, and every place that could not be read.
+//! - An index lists every record that provides a value, whether live or not, and every range that
+//!   could not be read.
 
 mod file;
 
@@ -26,22 +29,23 @@ use crate::log::segment::HEADER_LENGTH;
 use crate::log::{Segment, Segments};
 use crate::reclaim::pin;
 
-/// Returns the section of a key.
+/// A function that maps a key to its section number.
 pub type SectionOf = fn(&[u8]) -> u16;
 
-/// The section of places that could not be read. Every scan visits them.
+/// The reserved section number for unreadable ranges, which every scan visits.
 const UNREADABLE: u16 = u16::MAX;
-/// Parts with at most this many bytes between them are read as one.
+/// Ranges separated by at most this many bytes are merged into one read.
 const MAX_GAP: u64 = 96;
 /// Delay before an index is built again after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
-/// Bytes of the log that background work indexes at once.
+/// Number of log bytes indexed per background step.
 const STEP: u64 = 1 << 20;
-/// Maximum number of steps between two other pieces of background work.
+/// Maximum number of indexing steps before other background work gets a turn.
 const STEPS: usize = 128;
 
-/// Adjacent records of one section: 16 bits of section, 24 of offset and 24 of length, both in units
-/// of [`ALIGNMENT`]. A longer run has the maximum length, which is beyond the start of any record.
+/// A run of adjacent records in one section, packed as a 16-bit section, a 24-bit offset and a
+/// 24-bit length. Offset and length are in units of [`ALIGNMENT`]. The length saturates, but then
+/// still extends past the start of any record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Run(u64);
 
@@ -63,7 +67,7 @@ impl Run {
     }
 }
 
-/// Whether a scan of `wanted` needs one of the sections from `first` to `last`.
+/// Returns whether a scan of the `wanted` sections needs any section in `first..=last`.
 fn is_wanted(wanted: &[Range<u16>], first: u16, last: u16) -> bool {
     last == UNREADABLE || wanted.iter().any(|range| range.start <= last && first < range.end)
 }
@@ -78,11 +82,11 @@ enum State {
     Unknown,
     Growing(Listing),
     Stored,
-    /// Until this time of the monotonic clock.
+    /// Indexing is suspended until the given time on the monotonic clock.
     Paused(Duration),
 }
 
-/// The runs of a segment up to `end`, in the order of the log.
+/// The runs of a segment up to offset `end`, in log order.
 #[derive(Debug)]
 struct Listing {
     runs: Vec<Run>,
@@ -94,7 +98,7 @@ impl Listing {
         Listing { runs: Vec::new(), end: HEADER_LENGTH }
     }
 
-    /// Adds about `bytes` of the records before `end`.
+    /// Indexes about `bytes` more of the segment, stopping at offset `end`.
     fn extend(&mut self, segment: &Segment, of: SectionOf, bytes: u64, end: u64) -> Result<()> {
         let file = segment.file();
         let until = self.end.saturating_add(bytes);
@@ -135,9 +139,9 @@ pub fn extend(segments: &Segments, segment: &Segment, bytes: u64) -> bool {
         State::Growing(_) | State::Stored => {}
     }
     let State::Growing(listing) = &mut *state else { return false };
-    // Compaction truncates no file while a thread is pinned.
+    // Pinning prevents compaction from truncating the file during the scan.
     let guard = pin();
-    // In this order: the end of a sealed segment does not grow.
+    // Read the sealed flag first, so that `end` is final if the segment is sealed.
     let is_sealed = segment.is_sealed();
     let end = segment.end();
     let is_read = listing.extend(segment, section_of, bytes, end).is_ok();
@@ -156,7 +160,8 @@ pub fn extend(segments: &Segments, segment: &Segment, bytes: u64) -> bool {
     false
 }
 
-/// Indexes a limited amount of the log. New segments come first, as they are still in memory.
+/// Indexes a limited amount of the log, starting with the newest segments because they are still in
+/// memory.
 pub fn extend_all(segments: &Segments) {
     if segments.section_of.get().is_none() {
         return;
@@ -169,8 +174,8 @@ pub fn extend_all(segments: &Segments) {
     }
 }
 
-/// The parts of a segment in which records of the `wanted` sections may start, in order. They
-/// include everything that is not indexed, and may reach beyond the segment's end.
+/// Returns the sorted byte ranges of a segment in which records of the `wanted` sections may start.
+/// They include everything not yet indexed, and may extend past the end of the segment.
 pub fn parts(segments: &Segments, segment: &Segment, wanted: &[Range<u16>]) -> Vec<Range<u64>> {
     let select = |runs: &[Run]| {
         let runs = runs.iter().filter(|run| is_wanted(wanted, run.section(), run.section()));
@@ -202,7 +207,8 @@ pub fn parts(segments: &Segments, segment: &Segment, wanted: &[Range<u16>]) -> V
     parts
 }
 
-/// Deletes the index of a segment that is being deleted. If this fails, the next opening does it.
+/// Deletes the section index of a segment that is being deleted. If this fails, the file is removed
+/// at the next startup.
 pub fn delete(segments: &Segments, segment: &Segment) {
     if segments.section_of.get().is_some() {
         *lock(segment) = State::Paused(Duration::MAX);

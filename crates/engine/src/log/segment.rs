@@ -1,10 +1,13 @@
-//! A segment: one file of records, with many readers and one writer. This file has its state: how
-//! far it is written, synced and applied, and how much of it is still needed.
+//! A segment: one file of records, with a single writer and many readers.
+//!
+//! This module holds a segment's in-memory state: how far it has been written, synced and applied
+//! to the index, and how much of it is garbage.
 //!
 //! # Invariants
 //! - `synced ≤ end` and `applied ≤ end`. All three only grow while the segment is open, and only
 //!   shrink once it is sealed.
-//! - `stale + tombstones ≤ end - HEADER_LENGTH`, up to what an unclean stop left uncounted.
+//! - `stale + tombstones ≤ end - HEADER_LENGTH`, apart from accounting errors left by an unclean
+//!   shutdown.
 
 mod cached;
 
@@ -42,24 +45,25 @@ pub struct Segment {
     /// The number by which the index refers to the segment.
     pub slot: SegmentSlot,
     pub role: Role,
-    /// See [`SegmentEntry::born`].
+    /// Tombstones below this sequence number shadow nothing in this segment. See
+    /// [`SegmentEntry::born`].
     pub born: Sequence,
-    /// Start value of the checksums of its records.
+    /// The seed for the checksums of this segment's records.
     pub salt: Salt,
     pub path: PathBuf,
     /// Maximum length of the file in bytes.
     pub capacity: u64,
-    /// Until when the change stream needs the sealed segment, by the monotonic clock.
+    /// The monotonic time until which the sealed segment is retained for the change stream.
     pub kept_until: OnceLock<Duration>,
     pub sections: SectionIndex,
     pub corrupt: CorruptRecords,
 
-    /// Set before a compressed record can be read.
+    /// The compression dictionary, which is set before any compressed record can be read.
     pub dictionary: OnceLock<Arc<Dictionary>>,
     /// Whether a sample has shown that compression would save too little.
     pub is_incompressible: AtomicBool,
     file: Published<Arc<dyn DiskFile>>,
-    /// Shared by all segments of the store.
+    /// The memory budget and caches, which all segments of the store share.
     memory: Arc<MemoryBudget>,
     /// Held during a sync while the segment is open.
     syncing: Mutex<()>,
@@ -67,39 +71,40 @@ pub struct Segment {
     synced: AtomicU64,
     applied: AtomicU64,
     sealed: AtomicBool,
-    /// Compaction ignores the segment until then, in milliseconds of the disk's monotonic clock.
+    /// The monotonic time in milliseconds until which compaction skips this segment.
     compaction_resumes_at: AtomicU64,
     stale: AtomicU64,
-    /// Bytes of records that compaction has replaced by copies. They become stale when it has finished.
+    /// Bytes of records that compaction has copied elsewhere. They are counted as stale once it
+    /// finishes.
     copied: AtomicU64,
     tombstones: AtomicU64,
     newest_tombstone: AtomicU64,
     expiring: AtomicU64,
     entries: AtomicU64,
-    /// Number of values in this segment that must stay in place. Records refer to them that are not
-    /// yet in the index, or that a replicated log may read again.
+    /// Number of holds on values in this segment. A value is held, and must not move, while a
+    /// record that refers to it is not yet in the index or may be reread by a replicated log.
     held_values: AtomicU64,
-    /// How often a value was held since the store was opened.
+    /// Total number of holds placed on this segment's values since the store was opened.
     holds: AtomicU64,
-    /// Number of borrowed ranges, see [`pinned`](crate::log::pinned).
+    /// Number of values currently borrowed from the mapping. See [`pinned`](crate::log::pinned).
     pins: AtomicU64,
     has_deadlines: AtomicBool,
     is_referenced: AtomicBool,
-    /// A rewrite has reached the records before this offset.
+    /// The offset that an ongoing rewrite has reached, or 0 if there is none.
     rewrite_end: AtomicU64,
     replay_start: AtomicU64,
     /// The value of `synced` in the manifest on disk.
     recorded: AtomicU64,
 }
 
-/// How much of a segment is still needed.
+/// Statistics on a segment's contents, which tell compaction how much of it is garbage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// Bytes of records that were replaced or removed.
     pub stale: u64,
     /// Bytes of tombstones.
     pub tombstones: u64,
-    /// The highest sequence of a tombstone.
+    /// The highest sequence number of any tombstone in the segment.
     pub newest_tombstone: Sequence,
     /// Number of records written with an expiry time.
     pub expiring: u64,
@@ -110,7 +115,7 @@ pub struct Usage {
 }
 
 impl Segment {
-    /// A segment in `file`, with records up to `end`.
+    /// Creates the in-memory state for the segment that `entry` describes and `file` stores.
     pub fn new(
         entry: &SegmentEntry,
         slot: SegmentSlot,
@@ -163,16 +168,18 @@ impl Segment {
         Arc::clone(self.file.load(&pin()).expect("a segment always has a file"))
     }
 
-    /// Replaces the file handle, for example when the segment is sealed. The content is the same.
+    /// Replaces the file handle with another for the same contents, for example when the segment is
+    /// sealed.
     pub fn set_file(&self, file: Arc<dyn DiskFile>) {
         self.file.replace(Some(file), &pin());
     }
 
-    /// Syncs the file. Only one thread does so at a time: the operating system reports a failure
-    /// only once, so another waiting thread would mistake the next sync for a success.
+    /// Syncs the file. Syncs are serialized because the operating system reports a failure only
+    /// once, so a concurrent sync could falsely appear to succeed.
     ///
     /// # Errors
-    /// [`Error::Io`], which also raises the fence; [`Error::Fenced`] if it was already raised.
+    /// Returns [`Error::Io`] and fences the store if the sync fails, or [`Error::Fenced`] if an
+    /// earlier sync has failed.
     pub fn sync(&self, fence: &Fence) -> Result<()> {
         let _alone = self.syncing.lock().unwrap_or_else(|poisoned| {
             let cause = "a thread panicked while it synced".to_owned();
@@ -187,7 +194,7 @@ impl Segment {
         })
     }
 
-    /// The end of the last record.
+    /// Returns the offset just past the last record.
     pub fn end(&self) -> u64 {
         self.end.load(Ordering::Acquire)
     }
@@ -197,7 +204,7 @@ impl Segment {
         self.end.store(end, Ordering::Release);
     }
 
-    /// The offset below which everything is known to be synced.
+    /// Returns the offset below which all data is known to be synced.
     pub fn synced(&self) -> u64 {
         self.synced.load(Ordering::Acquire)
     }
@@ -207,19 +214,19 @@ impl Segment {
         self.synced.fetch_max(offset, Ordering::AcqRel);
     }
 
-    /// The offset below which the index reflects the records.
+    /// Returns the offset below which all records have been applied to the index.
     pub fn applied(&self) -> u64 {
         self.applied.load(Ordering::Acquire)
     }
 
     /// Records that the index reflects all records below `offset`.
     pub fn set_applied(&self, offset: u64) {
-        // A sealed segment may have been cut since the caller has read its end.
+        // A sealed segment may have been truncated since the caller read its end offset.
         debug_assert!(offset <= self.end() || self.is_sealed(), "only records are applied");
         self.applied.fetch_max(offset, Ordering::AcqRel);
     }
 
-    /// Whether the segment can never change again.
+    /// Returns whether the segment is sealed, meaning that it will never be written again.
     pub fn is_sealed(&self) -> bool {
         self.sealed.load(Ordering::Acquire)
     }
@@ -230,8 +237,8 @@ impl Segment {
         self.sealed.store(true, Ordering::Release);
     }
 
-    /// Whether compaction may rewrite the segment: it is sealed, the index reflects all of it, no
-    /// replicated log needs an entry in it, and no value in it is held.
+    /// Returns whether compaction may rewrite the segment. It must be sealed and fully applied,
+    /// contain no entry that a replicated log needs, and have no holds on its values.
     pub fn is_at_rest(&self) -> bool {
         self.is_sealed()
             && self.applied() >= self.end()
@@ -239,8 +246,8 @@ impl Segment {
             && self.held_values.load(Ordering::SeqCst) == 0
     }
 
-    /// Moves the end of a sealed segment to `end`. The records after it must no longer be needed or
-    /// read.
+    /// Moves the logical end of a sealed segment back to `end`. The records after it must no longer
+    /// be needed or read.
     pub fn cut(&self, end: u64) {
         assert!(self.is_sealed() && end <= self.end(), "only the end of what is sealed is cut off");
         let old = self.usage();
@@ -248,13 +255,13 @@ impl Segment {
         for place in [&self.end, &self.synced, &self.applied] {
             place.store(end, Ordering::Release);
         }
-        // Most of the removed records were stale.
+        // Most of the truncated records were stale, so clamp the counters to the new length.
         self.stale.store(old.stale.min(records), Ordering::Relaxed);
         self.copied.store(0, Ordering::Relaxed);
         self.tombstones.store(old.tombstones.min(records), Ordering::Relaxed);
     }
 
-    /// Counts an entry that a replicated log may read again.
+    /// Retains the segment for one more entry that a replicated log may read again.
     pub fn hold_entry(&self) {
         self.entries.fetch_add(1, Ordering::AcqRel);
     }
@@ -265,13 +272,14 @@ impl Segment {
         assert!(before >= count, "an entry is released once");
     }
 
-    /// Whether a replicated log may read an entry in this segment.
+    /// Returns whether a replicated log may still read an entry from this segment.
     pub fn holds_entries(&self) -> bool {
         self.entries.load(Ordering::Acquire) > 0
     }
 
-    /// Keeps the values in the segment in place until [`release_value`](Segment::release_value).
-    /// The caller holds the index writer, and has found the record of the value in the index.
+    /// Prevents compaction from moving the segment's values until
+    /// [`release_value`](Segment::release_value) is called. The caller must hold the index writer
+    /// lock and have found the value's record in the index.
     pub fn hold_value(&self) {
         self.held_values.fetch_add(1, Ordering::SeqCst);
         self.holds.fetch_add(1, Ordering::SeqCst);
@@ -283,13 +291,14 @@ impl Segment {
         assert!(before > 0, "a value is released once");
     }
 
-    /// How often a value was held since the store was opened. As long as this does not change, no
-    /// new record refers to the segment.
+    /// Returns how many holds have been placed on values since the store was opened. While the
+    /// count is unchanged, no new record refers to this segment.
     pub fn holds(&self) -> u64 {
         self.holds.load(Ordering::SeqCst)
     }
 
-    /// Prevents that the file is truncated, until [`unpin`](Segment::unpin). The caller is pinned.
+    /// Prevents the file from being truncated until [`unpin`](Segment::unpin) is called. The caller
+    /// must hold an epoch pin.
     pub fn pin(&self) {
         self.pins.fetch_add(1, Ordering::SeqCst);
     }
@@ -300,12 +309,13 @@ impl Segment {
         debug_assert!(before > 0, "a borrowed range is released once");
     }
 
-    /// Whether the file must not be truncated. Call this after all earlier readers have left.
+    /// Returns whether a borrowed value prevents truncation. The result is only reliable once all
+    /// earlier readers have finished.
     pub fn is_pinned(&self) -> bool {
         self.pins.load(Ordering::SeqCst) > 0
     }
 
-    /// Whether the segment may contain `Deadline` records.
+    /// Returns whether the segment may contain `Deadline` records.
     pub fn has_deadlines(&self) -> bool {
         self.has_deadlines.load(Ordering::Acquire)
     }
@@ -315,18 +325,19 @@ impl Segment {
         self.has_deadlines.store(true, Ordering::Release);
     }
 
-    /// Whether `Deadline` records may refer to values in the segment.
+    /// Returns whether `Deadline` records may refer to values in the segment.
     pub fn is_referenced(&self) -> bool {
         self.is_referenced.load(Ordering::Acquire)
     }
 
-    /// Records that `Deadline` records may refer to values in the segment. Returns whether this is
-    /// new.
+    /// Marks the segment as one that `Deadline` records may refer to. Returns `true` if it was not
+    /// marked before.
     pub fn note_referenced(&self) -> bool {
         !self.is_referenced.swap(true, Ordering::AcqRel)
     }
 
-    /// Whether compaction needs the current records up to `offset` in the tables of the indexes.
+    /// Returns whether an ongoing rewrite has reached `offset`, in which case the index entries of
+    /// records up to there must not be displaced.
     pub fn is_being_rewritten_at(&self, offset: u64) -> bool {
         offset < self.rewrite_end.load(Ordering::SeqCst)
     }
@@ -335,24 +346,25 @@ impl Segment {
         self.rewrite_end.store(end, Ordering::SeqCst);
     }
 
-    /// The offset at which the next opening starts to read records, according to the newest
+    /// Returns the offset from which recovery would replay this segment, given the newest
     /// checkpoint.
     pub fn replay_start(&self) -> u64 {
         self.replay_start.load(Ordering::Acquire)
     }
 
-    /// Records from where the next opening reads, according to the newest checkpoint.
+    /// Sets the offset from which recovery would replay this segment, given the newest checkpoint.
     pub fn set_replay_start(&self, offset: u64) {
         self.replay_start.store(offset, Ordering::Release);
     }
 
-    /// Whether compaction ignores the segment because it is corrupt or unreadable. `now` is the
-    /// time of [`Disk::monotonic`](crate::disk::Disk::monotonic).
+    /// Returns whether compaction is skipping the segment because it is corrupt or unreadable.
+    /// `now` is a reading of [`Disk::monotonic`](crate::disk::Disk::monotonic).
     pub fn is_compaction_paused(&self, now: Duration) -> bool {
         u128::from(self.compaction_resumes_at.load(Ordering::Relaxed)) > now.as_millis()
     }
 
-    /// Makes compaction ignore the segment until `end`, or until a repair.
+    /// Makes compaction skip the segment until the monotonic time `end`, or until it is repaired if
+    /// `end` is `None`.
     pub fn pause_compaction(&self, end: Option<Duration>) {
         let end = end.and_then(|end| u64::try_from(end.as_millis()).ok()).unwrap_or(u64::MAX);
         self.compaction_resumes_at.store(end, Ordering::Relaxed);
@@ -374,7 +386,8 @@ impl Segment {
         }
     }
 
-    /// Adds the counts of a checkpoint. The caller passes [`Usage::is_referenced`] to
+    /// Adds the usage statistics loaded from a checkpoint. The caller must handle
+    /// [`Usage::is_referenced`] by calling
     /// [`Segments::note_referenced`](crate::log::Segments::note_referenced).
     pub fn add_usage(&self, usage: &Usage) {
         self.has_deadlines.fetch_or(usage.has_deadlines, Ordering::AcqRel);
@@ -388,75 +401,79 @@ impl Segment {
         self.stale.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Counts `bytes` as replaced by a copy.
+    /// Records that `bytes` of this segment's records have been copied elsewhere.
     pub fn add_copied(&self, bytes: u64) {
         self.copied.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes that are not current: stale records, tombstones, and the originals of copies.
+    /// Returns the bytes that hold no live data: stale records, tombstones, and records that have
+    /// been copied elsewhere.
     pub fn outdated(&self) -> u64 {
         let Usage { stale, tombstones, .. } = self.usage_with_originals();
         stale + tombstones
     }
 
-    /// As [`usage`](Segment::usage), but the originals of copies are stale.
+    /// Returns the [`usage`](Segment::usage), counting records that have been copied elsewhere as
+    /// stale.
     pub fn usage_with_originals(&self) -> Usage {
         let usage = self.usage();
         Usage { stale: usage.stale + self.originals(&usage), ..usage }
     }
 
-    /// Counts the originals of copies as stale. The caller holds the maintenance lock.
+    /// Marks records that have been copied elsewhere as stale. The caller must hold the maintenance
+    /// lock.
     pub fn count_originals_as_stale(&self) {
         self.add_stale(self.originals(&self.usage()));
         self.copied.store(0, Ordering::Relaxed);
     }
 
-    /// Bytes of records that have copies, and are not stale in `usage`.
+    /// Returns the bytes of records that have been copied elsewhere but are not counted as stale in
+    /// `usage`.
     pub fn originals(&self, usage: &Usage) -> u64 {
         let others = self.records_length().saturating_sub(usage.stale + usage.tombstones);
         self.copied.load(Ordering::Relaxed).min(others)
     }
 
-    /// Counts a tombstone.
+    /// Adds a tombstone to the usage statistics.
     pub fn add_tombstone(&self, bytes: u64, sequence: Sequence) {
         self.tombstones.fetch_add(bytes, Ordering::Relaxed);
         self.newest_tombstone.fetch_max(sequence.0, Ordering::Relaxed);
     }
 
-    /// Counts `records` with an expiry time.
+    /// Adds `records` to the count of records that have an expiry time.
     pub fn add_expiring(&self, records: u64) {
         self.expiring.fetch_add(records, Ordering::Relaxed);
     }
 
-    /// Records the value of `synced` in the manifest on disk.
+    /// Remembers the synced offset that the on-disk manifest now contains.
     pub fn note_recorded(&self, synced: u64) {
         self.recorded.store(synced, Ordering::Relaxed);
     }
 
-    /// Whether the manifest on disk says that the whole segment is synced.
+    /// Returns whether the on-disk manifest lists the whole segment as synced.
     pub fn is_recorded(&self) -> bool {
         self.recorded.load(Ordering::Relaxed) >= self.end()
     }
 
-    /// Total length of the records in bytes.
+    /// Returns the total length of the segment's records in bytes.
     pub fn records_length(&self) -> u64 {
         self.end() - HEADER_LENGTH
     }
 
-    /// The offset of the first record after the dictionary.
+    /// Returns the offset of the first record after the header and any dictionary.
     pub fn data_start(&self) -> u64 {
         let dictionary = self.dictionary.get().map_or(0, |it| it.stored_length());
         (HEADER_LENGTH + dictionary).min(self.end())
     }
 
-    /// The location of the record at `offset`.
+    /// Returns the index location of the record at `offset`.
     pub fn location(&self, offset: u64) -> Location {
         Location::new(self.slot, offset)
     }
 
-    /// The segment's entry in the manifest.
+    /// Returns the segment's current state as a manifest entry.
     pub fn entry(&self) -> SegmentEntry {
-        // Read first: a segment that is sealed by now is also synced when `synced` is read below.
+        // Read the sealed flag before `synced`, so that a sealed entry always has its final length.
         let state = if self.is_sealed() { State::Sealed } else { State::Open };
         SegmentEntry { id: self.id, synced: self.synced(), born: self.born, role: self.role, state }
     }

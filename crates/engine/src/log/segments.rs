@@ -1,11 +1,11 @@
-//! The set of segments of a store. Maps the numbers that the index uses to segments, and writes the
-//! manifest.
+//! The set of a store's segments. It maps the slot numbers in index entries to segments, and keeps
+//! the manifest up to date as segments are created, sealed and removed.
 //!
 //! # Invariants
 //! - Every segment in the manifest is in this set, and its file exists. Only this module writes the
 //!   manifest.
-//! - A [`SegmentSlot`] is reused only after all readers that may have a location in the old segment
-//!   have left.
+//! - A [`SegmentSlot`] is reused only after all readers that may hold a location in the old segment
+//!   have finished.
 
 mod create;
 mod registry;
@@ -37,14 +37,14 @@ use crate::reclaim::{Guard, Published, defer, pin, wait_for_slow_readers};
 use crate::record::{Salt, ValuePlace};
 use crate::snapshots::Snapshots;
 
-/// Bytes that a new segment needs at once, for its header and its directory entry.
+/// Disk space in bytes that a new segment needs immediately, for its header and directory entry.
 const NEW_SEGMENT: u64 = 8 << 10;
 
-/// Keeps a value in place until this is dropped: compaction does not rewrite its segment.
+/// A guard that keeps a value from moving, by preventing compaction of its segment.
 #[derive(Debug)]
 pub struct HeldValue {
     pub segment: Arc<Segment>,
-    /// The place of the record that has the value.
+    /// The position of the record that contains the value.
     pub place: ValuePlace,
 }
 
@@ -58,10 +58,10 @@ impl Drop for HeldValue {
 pub struct Segments {
     pub disk: Arc<dyn Disk>,
     pub names: Names,
-    /// Stops all writes after a failure.
+    /// Rejects all writes after a failure that leaves the disk in an unknown state.
     pub fence: Fence,
     pub clock: ExpiryClock,
-    /// Identifies the store, to detect files of another store.
+    /// The store's ID, which is used to detect files that belong to another store.
     pub store: u64,
     pub hash_seed: HashSeed,
     /// Disk space for operations that must work on a full disk.
@@ -69,15 +69,15 @@ pub struct Segments {
     pub credit: WriteCredit,
     pub snapshots: Snapshots,
     pub memory: Arc<MemoryBudget>,
-    /// Set if the segments get section indexes.
+    /// The function that maps keys to sections, if section indexes are enabled.
     pub section_of: OnceLock<SectionOf>,
     segment_size: u64,
-    /// See [`size_limit`](Segments::size_limit).
+    /// An additional cap on segment length, in bytes. See [`size_limit`](Segments::size_limit).
     size_limit: AtomicU64,
     table: Arc<Table>,
-    /// Segments that `Deadline` records may refer to. Read without a lock.
+    /// The segments that `Deadline` records may refer to, published for lock-free reads.
     referenced: Published<BTreeMap<SegmentId, SegmentSlot>>,
-    /// The same map, for the thread that changes it.
+    /// The master copy of `referenced`, which writers modify and then publish.
     referenced_slots: Mutex<BTreeMap<SegmentId, SegmentSlot>>,
     free: Arc<Mutex<FreeSlots>>,
     registry: Mutex<Registry>,
@@ -87,7 +87,7 @@ pub struct Segments {
 }
 
 impl Segments {
-    /// An empty set for the store of `manifest`. Its segments are added by
+    /// Creates an empty set for the store that `manifest` describes. Segments are added with
     /// [`adopt`](Segments::adopt).
     pub fn new(options: &Options, names: &Names, manifest: &Manifest) -> Segments {
         let disk = Arc::clone(&options.disk);
@@ -134,13 +134,13 @@ impl Segments {
         self.registry.lock().expect("no panic while the registry is held")
     }
 
-    /// How often segments were removed. As long as this does not change, all known locations stay
-    /// valid. A pinned thread may use them until it unpins.
+    /// Returns a counter that increases whenever segments are removed. While it is unchanged, all
+    /// known locations remain valid, and a pinned thread may keep using them until it unpins.
     pub fn retirements(&self) -> u64 {
         self.retirements.load(Ordering::Acquire)
     }
 
-    /// The segment of a location. `None` if it was removed.
+    /// Returns the segment that contains `location`, or `None` if it has been removed.
     pub fn get<'g>(&'g self, location: Location, guard: &'g Guard) -> Option<&'g Arc<Segment>> {
         self.table.get(location.slot(), guard)
     }
@@ -149,13 +149,14 @@ impl Segments {
         self.registry().by_id.get(&id).cloned()
     }
 
-    /// The oldest segment with this id or a later one.
+    /// Returns the oldest segment whose ID is at least `id`.
     #[cfg(feature = "server")]
     pub fn from(&self, id: SegmentId) -> Option<Arc<Segment>> {
         self.registry().by_id.range(id..).next().map(|(_, segment)| Arc::clone(segment))
     }
 
-    /// The segment with this id, if `Deadline` records may refer to it. Takes no lock.
+    /// Returns the segment with the given ID if `Deadline` records may refer to it, without taking
+    /// a lock.
     pub fn referenced<'g>(&'g self, id: SegmentId, guard: &'g Guard) -> Option<&'g Arc<Segment>> {
         let slot = *self.referenced.load(guard)?.get(&id)?;
         self.table.get(slot, guard).filter(|segment| segment.id == id)
@@ -177,40 +178,41 @@ impl Segments {
         }
     }
 
-    /// Keeps a value in place. The caller holds the index writer, and has found the record of the
-    /// value in the index.
+    /// Prevents compaction from moving a value until the guard is dropped. The caller must hold the
+    /// index writer lock and have found the value's record in the index.
     pub fn hold_value(&self, segment: &Arc<Segment>, place: ValuePlace) -> HeldValue {
         segment.hold_value();
         self.note_referenced(segment);
         HeldValue { segment: Arc::clone(segment), place }
     }
 
-    /// All segments, sorted by id.
+    /// Returns all segments, sorted by ID.
     pub fn all(&self) -> Vec<Arc<Segment>> {
         self.registry().by_id.values().cloned().collect()
     }
 
-    /// Compares the length of the log with the memory budget.
+    /// Compares the size of the log with the memory budget, and resizes the record cache
+    /// accordingly.
     pub fn check_memory(&self) {
         self.memory.compare(self.all().iter().map(|segment| segment.records_length()).sum());
     }
 
-    /// Sets the sequence of the next write.
+    /// Sets the sequence number of the next write.
     pub fn set_next_sequence(&self, next: Sequence) {
         self.next_sequence.store(next.0, Ordering::Relaxed);
     }
 
-    /// The sequence of the next write.
+    /// Returns the sequence number that the next write will get.
     pub fn next_sequence(&self) -> Sequence {
         Sequence(self.next_sequence.load(Ordering::Relaxed))
     }
 
-    /// The sequence of the last write.
+    /// Returns the sequence number of the most recent write.
     pub fn last_sequence(&self) -> Sequence {
         Sequence(self.next_sequence().0 - 1)
     }
 
-    /// The sequence below which the index reflects all writes.
+    /// Returns the sequence number below which all writes have been applied to the index.
     pub fn applied(&self) -> Sequence {
         Sequence(self.applied.load(Ordering::Acquire)).next()
     }
@@ -220,11 +222,11 @@ impl Segments {
         self.applied.fetch_max(sequence.0, Ordering::AcqRel);
     }
 
-    /// Opens the file of a segment in the manifest, for writing only if it may grow. The header is
-    /// not checked here.
+    /// Opens a segment listed in the manifest and adds it to the set, without checking its header.
+    /// The file is opened for writing only if it may still grow.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] if the file is missing, [`Error::Io`].
+    /// Returns [`Error::Corrupt`] if the file is missing, and [`Error::Io`] if it cannot be opened.
     pub fn adopt(&self, entry: &SegmentEntry, options: &Options) -> Result<Arc<Segment>> {
         let path = self.names.segment(entry.id);
         let open = |access| {
@@ -257,8 +259,8 @@ impl Segments {
         slot.ok_or_else(|| Error::DiskFull { path: self.names.folder().to_owned() })
     }
 
-    /// Seals segments whose records are all synced. Frees the space after their end, and maps them
-    /// read-only from now on.
+    /// Seals fully synced segments, releasing their preallocated space and remapping them
+    /// read-only.
     pub fn seal(&self, segments: &[Arc<Segment>]) -> Result<()> {
         if segments.is_empty() {
             return Ok(());
@@ -267,11 +269,12 @@ impl Segments {
             segment.set_sealed();
         }
         if let Err(error) = self.save_manifest() {
-            // The old manifest says "open, synced up to an earlier offset", which is still true.
+            // The failure is harmless unless it fenced the store, because the old manifest's view
+            // (open, and synced up to an earlier offset) remains valid.
             self.fence.check().map_err(|_| error)?;
         }
-        // Held so that the store is not closed meanwhile and opened by a process that writes to
-        // these files.
+        // Hold the registry lock, so that the store cannot be closed and then opened by another
+        // writer while these files are modified.
         let _registry = self.registry();
         self.fence.check()?;
         for segment in segments {
@@ -285,9 +288,9 @@ impl Segments {
         Ok(())
     }
 
-    /// Whether the file of a segment may be truncated: no reader borrows a value in it, no snapshot
-    /// exists, and it has no second name, for example in a backup. Call this after all earlier readers
-    /// have left.
+    /// Returns whether a segment's file may be truncated, which requires that no value is borrowed
+    /// from it, no snapshot exists, and it has no other hard link, such as from a backup. Call this
+    /// after all earlier readers have finished.
     pub fn may_truncate(&self, segment: &Segment) -> bool {
         !segment.is_pinned()
             && !self.snapshots.exist()
@@ -299,11 +302,12 @@ impl Segments {
         let capacity = segment.file().length();
         segment.cut(end);
         self.save_manifest()?;
-        // A reader may have started before the end was moved.
+        // Wait for readers that started before the end offset was moved.
         if !wait_for_slow_readers() || !self.may_truncate(segment) {
             return Ok(());
         }
-        // Held so that the store is not closed meanwhile and opened by another process.
+        // Hold the registry lock, so that the store cannot be closed and then opened by another
+        // process during the truncation.
         let _registry = self.registry();
         self.fence.check()?;
         // If this fails, the space is freed when the segment is removed.
@@ -316,15 +320,15 @@ impl Segments {
         Ok(())
     }
 
-    /// Refuses all further writes, and waits until threads that passed the fence before have
-    /// finished with the files.
+    /// Rejects all further writes, and waits for threads that are already modifying files to
+    /// finish.
     pub fn close(&self) {
         self.fence.raise(&Error::Closed);
         drop(self.registry());
     }
 
-    /// Removes `victims` from the manifest and deletes their files, unless a snapshot may need them.
-    /// Readers with locations in them can still read them.
+    /// Removes `victims` from the manifest and deletes their files, unless a snapshot may need
+    /// them. Readers that already hold locations in them can continue to read.
     pub fn retire(&self, victims: &[Arc<Segment>]) -> Result<()> {
         self.retirements.fetch_add(1, Ordering::AcqRel);
         {
@@ -346,8 +350,8 @@ impl Segments {
         Ok(())
     }
 
-    /// Deletes the files of removed segments that no snapshot needs any more. Ends the snapshots that
-    /// exceed a limit.
+    /// Deletes the files of removed segments that no snapshot needs any more, and invalidates
+    /// snapshots that exceed a limit.
     pub fn delete_unneeded(&self) {
         let unneeded = self.snapshots.take_unneeded(self.disk.monotonic());
         unneeded.iter().for_each(|segment| self.delete(segment));
@@ -355,12 +359,13 @@ impl Segments {
 
     fn delete(&self, segment: &Segment) {
         sections::delete(self, segment);
-        // If this fails, the next opening deletes the file.
+        // If this fails, the file is deleted at the next startup.
         let _ = self.disk.remove(&segment.path);
         let free = Arc::clone(&self.free);
         let slot = segment.slot;
-        // Any thread may run this action, so it only records the slot. If it retired the segment,
-        // that memory would stay until the same thread retires more, which may be never.
+        // This deferred action may run on any thread, so it only queues the slot. Retiring the
+        // segment there would keep its memory alive until that same thread retires something else,
+        // which may never happen.
         defer(&pin(), move || free.lock().expect("no panic while held").left.push(slot));
     }
 

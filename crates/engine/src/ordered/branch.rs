@@ -1,10 +1,10 @@
-//! Children and the separators between them, while inner nodes are rebuilt.
+//! An editable list of children and separator keys, used while rebuilding inner nodes.
 
 use std::ops::Range;
 
 use super::inner::Child;
 
-/// Strings in order, in one allocation.
+/// An ordered list of byte strings, stored contiguously in one buffer.
 #[derive(Clone, Debug, Default)]
 pub struct Keys {
     bytes: Vec<u8>,
@@ -29,7 +29,7 @@ impl Keys {
         self.push_parts(key, &[], &[]);
     }
 
-    /// Adds a string that consists of three parts.
+    /// Appends the concatenation of `start`, `middle` and `end` as a single key.
     pub fn push_parts(&mut self, start: &[u8], middle: &[u8], end: &[u8]) {
         self.bytes.extend_from_slice(start);
         self.bytes.extend_from_slice(middle);
@@ -42,11 +42,11 @@ impl Keys {
     }
 }
 
-/// The children of an inner node, or more than fit into one.
+/// An editable copy of an inner node. It may temporarily hold more children than fit in one node.
 ///
 /// # Invariants
-/// * There is one separator between each two children. It is greater than all keys of the first,
-///   and not greater than any key of the second.
+/// * There is one separator between each pair of adjacent children. It is greater than every key in
+///   the left child, and less than or equal to every key in the right child.
 #[derive(Clone, Debug, Default)]
 pub struct Branch {
     pub children: Vec<Child>,
@@ -62,7 +62,7 @@ impl Branch {
         self.children.len()
     }
 
-    /// Number of entries below.
+    /// Returns the total number of entries in the children's subtrees.
     pub fn entries(&self) -> u32 {
         self.children.iter().map(|child| child.entries).sum()
     }
@@ -71,7 +71,7 @@ impl Branch {
         self.children.iter().map(|child| child.elements).sum()
     }
 
-    /// Adds a child. `separator` is ignored if it is the first.
+    /// Appends a child. `separator` is ignored for the first child.
     pub fn push(&mut self, separator: &[u8], child: Child) {
         if !self.children.is_empty() {
             self.separators.push(separator);
@@ -79,7 +79,7 @@ impl Branch {
         self.children.push(child);
     }
 
-    /// Replaces child `at` by other children, at least one.
+    /// Replaces the child at index `at` with the children of `new`, which must not be empty.
     pub fn replace(&mut self, at: usize, new: &Branch) {
         let mut separators = Keys::default();
         separators.push_all(&self.separators, 0..at);
@@ -89,11 +89,11 @@ impl Branch {
         self.separators = separators;
     }
 
-    /// Removes children. Their range belongs to a neighbour from then on.
+    /// Removes the children in `range`. A neighbouring child takes over their key range.
     pub fn remove(&mut self, range: Range<usize>) {
         let mut separators = Keys::default();
         let end = self.separators.len();
-        // A last child has no separator behind it.
+        // The last child has no separator after it, so remove the one before the range instead.
         let is_last = range.end == self.len();
         separators.push_all(&self.separators, 0..range.start.saturating_sub(is_last.into()));
         separators.push_all(&self.separators, range.end.min(end)..end);
@@ -101,7 +101,7 @@ impl Branch {
         self.separators = separators;
     }
 
-    /// Replaces child `at` and the next one by `merged`, which has the children of both.
+    /// Replaces the children at `at` and `at + 1` with `merged`, which holds the contents of both.
     pub fn join(&mut self, at: usize, merged: Child) {
         let mut separators = Keys::default();
         separators.push_all(&self.separators, 0..at);
@@ -111,14 +111,15 @@ impl Branch {
         self.children.remove(at + 1);
     }
 
-    /// The children in `range`, with the separators between them.
+    /// Returns a copy of the children in `range` and the separators between them.
     pub fn part(&self, range: Range<usize>) -> Branch {
         let mut separators = Keys::default();
         separators.push_all(&self.separators, range.start..range.end - 1);
         Branch { children: self.children[range].to_vec(), separators }
     }
 
-    /// Adds the children of the next node, which `separator` divides from these.
+    /// Appends the children of the right sibling `next`. `separator` is the key that separates the
+    /// two nodes.
     pub fn append(&mut self, separator: &[u8], next: &Branch) {
         self.separators.push(separator);
         self.separators.push_all(&next.separators, 0..next.separators.len());

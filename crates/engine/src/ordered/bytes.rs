@@ -1,13 +1,15 @@
-//! Parts of keys as words, so that eight bytes are compared at once.
+//! Packs keys into 64-bit words, so that they can be compared eight bytes at a time.
 //!
-//! Words are big-endian and padded with zeros: their order is that of the bytes.
+//! Words are big-endian and zero-padded, which makes their numeric order match the lexicographic
+//! order of the bytes.
 
 use std::cmp::Ordering;
 
 use super::sync::AtomicU64;
 use super::sync::Ordering::Relaxed;
 
-/// Eight bytes of `key` from `at` on.
+/// Returns the eight bytes of `key` starting at offset `at` as a big-endian word, padded with
+/// zeros.
 #[inline]
 pub fn word(key: &[u8], at: usize) -> u64 {
     match key.get(at..).and_then(<[u8]>::first_chunk) {
@@ -27,26 +29,26 @@ fn short_word(key: &[u8], at: usize) -> u64 {
     if rest.is_empty() { 0 } else { bytes << (64 - 8 * rest.len()) }
 }
 
-/// Number of words for `length` bytes.
+/// Returns the number of 64-bit words needed to hold `length` bytes.
 #[inline]
 pub fn words(length: usize) -> usize {
     length.div_ceil(8)
 }
 
-/// Stores `bytes` in the first words.
+/// Packs `bytes` into the leading words of `to`.
 pub fn store(to: &[AtomicU64], bytes: &[u8]) {
     for (at, to) in to[..words(bytes.len())].iter().enumerate() {
         to.store(word(bytes, 8 * at), Relaxed);
     }
 }
 
-/// The stored bytes from `from` to `to`.
+/// Iterates over the bytes at offsets `from..to` of the packed `words`.
 pub fn load(words: &[AtomicU64], from: usize, to: usize) -> impl Iterator<Item = u8> {
     (from..to).map(|at| words[at / 8].load(Relaxed).to_be_bytes()[at % 8])
 }
 
-/// `Equal` if `key` starts with the `length` stored bytes. Otherwise the order of `key` and the keys
-/// that do.
+/// Compares `key` with a stored prefix of `length` bytes. Returns `Equal` if `key` starts with the
+/// prefix, and otherwise whether it sorts before or after all keys that do.
 #[inline]
 pub fn compare_prefix(key: &[u8], stored: &[AtomicU64], length: usize) -> Ordering {
     for (number, stored) in stored[..words(length)].iter().enumerate() {
@@ -59,11 +61,12 @@ pub fn compare_prefix(key: &[u8], stored: &[AtomicU64], length: usize) -> Orderi
             return key.cmp(&stored);
         }
     }
-    // A shorter key is less than the prefix, even if only zeros are missing.
+    // A key that is shorter than the prefix sorts before it, even if the missing bytes are all
+    // zeros.
     if key.len() < length { Ordering::Less } else { Ordering::Equal }
 }
 
-/// Number of bytes that two keys share at the start.
+/// Returns the length in bytes of the longest common prefix of two keys.
 pub fn common(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }

@@ -1,4 +1,4 @@
-//! Walks through the entries in both directions.
+//! A bidirectional cursor over the entries of the tree.
 
 use std::ops::Bound;
 
@@ -9,19 +9,19 @@ use super::memory::Memory;
 use super::view::View;
 use crate::ids::Location;
 
-/// A place between two entries, given by a key that the tree need not have.
+/// A position between two entries, specified relative to a key that need not exist in the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cut<'k> {
-    /// Before all entries.
+    /// The position before the first entry.
     Start,
     Before(&'k [u8]),
     Behind(&'k [u8]),
-    /// Behind all entries.
+    /// The position after the last entry.
     End,
 }
 
 impl<'k> Cut<'k> {
-    /// Where a range of keys starts, and where it ends.
+    /// Converts the bounds of a key range to its start and end positions.
     pub fn ends_of((from, to): (Bound<&'k [u8]>, Bound<&'k [u8]>)) -> [Cut<'k>; 2] {
         let start = match from {
             Bound::Unbounded => Cut::Start,
@@ -37,19 +37,19 @@ impl<'k> Cut<'k> {
     }
 }
 
-/// A position between two entries of a [`View`], or at an end.
+/// A cursor positioned between two entries of a [`View`], or at either end.
 pub struct Cursor<'a> {
     memory: Memory<'a>,
     /// The inner nodes from the root to the leaf, and the child taken in each.
     path: Vec<(Inner<'a>, usize)>,
-    /// `None` if the tree is empty.
+    /// The current leaf, or `None` if the tree is empty.
     leaf: Option<Leaf<'a>>,
-    /// The entry of the leaf behind the cursor.
+    /// The index within the leaf of the entry just after the cursor.
     at: usize,
 }
 
 impl<'a> Cursor<'a> {
-    /// The cursor before entry `rank`.
+    /// Creates a cursor positioned before the entry with the given `rank`.
     pub(super) fn new(view: &View<'a>, mut rank: u32) -> Cursor<'a> {
         let mut path = Vec::with_capacity(view.root.height.into());
         let mut node = view.root.top;
@@ -68,7 +68,7 @@ impl<'a> Cursor<'a> {
         Cursor { memory: view.memory, path, leaf, at: rank as usize }
     }
 
-    /// The cursor at `cut`.
+    /// Creates a cursor positioned at `cut`.
     pub(super) fn at_cut<R: Records>(
         view: &View<'a>,
         cut: Cut<'_>,
@@ -92,7 +92,7 @@ impl<'a> Cursor<'a> {
         Ok(Cursor { memory: view.memory, path, leaf, at })
     }
 
-    /// Number of entries before the cursor.
+    /// Returns the number of entries before the cursor.
     pub fn rank(&self) -> u64 {
         let before = |(inner, at): &(Inner<'_>, usize)| inner.counts().take(*at).sum::<u32>();
         u64::from(self.path.iter().map(before).sum::<u32>()) + self.at as u64
@@ -102,13 +102,15 @@ impl<'a> Cursor<'a> {
         self.leaf
     }
 
-    /// The separator before the leaf. Empty if it is the first one.
+    /// Returns the separator key that precedes the current leaf, or an empty key for the first
+    /// leaf.
     pub(super) fn separator(&self) -> Vec<u8> {
         let parent = self.path.iter().rfind(|(_, at)| *at > 0);
         parent.map_or(vec![], |(inner, at)| inner.separators().get(*at - 1))
     }
 
-    /// Moves to the next or previous leaf. False if there is none.
+    /// Moves to the next leaf (`step` = 1) or the previous leaf (`step` = -1). Returns `false` if
+    /// there is none.
     pub(super) fn turn(&mut self, step: isize) -> bool {
         let mut up = self.path.len();
         let mut child: Child = loop {
@@ -130,8 +132,8 @@ impl<'a> Cursor<'a> {
         true
     }
 
-    /// Steps over the rest of the leaf if `other` is at the same place of the same leaf, and moves it,
-    /// too. Returns the number of these entries.
+    /// Advances both cursors to the end of the current leaf if they are at the same position in the
+    /// same leaf. Returns the number of entries skipped.
     pub(super) fn skip_shared(&mut self, other: &mut Cursor<'_>) -> usize {
         let (Some(leaf), Some(others)) = (&self.leaf, &other.leaf) else { return 0 };
         if self.at != other.at || !leaf.is_same(others) {
@@ -142,7 +144,7 @@ impl<'a> Cursor<'a> {
         skipped
     }
 
-    /// Steps over the previous entry and returns its location.
+    /// Moves back one entry and returns that entry's location.
     pub fn previous(&mut self) -> Option<Location> {
         let mut leaf = self.leaf?;
         if self.at == 0 {
@@ -168,7 +170,8 @@ impl<'a> Cursor<'a> {
         Some((self.previous()?, self.leaf?.head(self.at)))
     }
 
-    /// Number of entries of the current leaf from the cursor to `cut`. Negative if `cut` comes first.
+    /// Returns the number of entries in the current leaf between the cursor and `cut`. The result
+    /// is negative if `cut` precedes the cursor.
     #[cfg(feature = "server")]
     pub fn distance_to<R: Records>(&self, cut: Cut<'_>, records: &R) -> Result<isize, R::Error> {
         let before = self.leaf.map_or(Ok(0), |leaf| leaf.count_before(cut, records))?;
@@ -176,7 +179,7 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// Steps over the next entry and returns its location.
+/// Yields the record locations in ascending key order.
 impl Iterator for Cursor<'_> {
     type Item = Location;
 

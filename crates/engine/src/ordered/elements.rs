@@ -1,4 +1,5 @@
-//! Searches that count the elements in records, instead of the records.
+//! Lookups by element rank. One record can hold several elements of a collection, so element ranks
+//! differ from entry ranks.
 
 use super::cursor::Cut;
 use super::head::Head;
@@ -7,11 +8,12 @@ use super::leaf::{Leaf, Place};
 use super::view::View;
 use super::{Location, Records};
 
-/// The location and the head of an entry.
+/// The result of a lookup: the record's location and the entry's `Head`.
 type Found = (Location, Head);
 
 impl View<'_> {
-    /// The entry with the greatest key that is at most `key`, and whether it has this key.
+    /// Returns the entry with the greatest key less than or equal to `key`, and whether it is an
+    /// exact match.
     #[inline]
     pub fn floor<R: Records>(
         &self,
@@ -31,7 +33,7 @@ impl View<'_> {
         Ok(Some(((leaf.location(at), leaf.head(at)), is_equal)))
     }
 
-    /// Number of elements in the records whose keys are less than `key`.
+    /// Returns the total number of elements in the records whose keys are less than `key`.
     pub fn elements_before<R: Records>(&self, key: &[u8], records: &R) -> Result<u64, R::Error> {
         let Some(mut node) = self.root.top else { return Ok(0) };
         let mut before = 0;
@@ -46,7 +48,8 @@ impl View<'_> {
         Ok(before + entries.map(|at| leaf.head(at).elements()).sum::<u64>())
     }
 
-    /// The entry with the element of this rank, and the number of that element in its record.
+    /// Returns the entry that contains the element with the given `rank`, and the element's index
+    /// within that record.
     pub fn nth_element(&self, mut rank: u64) -> Option<(Found, usize)> {
         let mut contains =
             |elements: u64| rank.checked_sub(elements).map(|rest| rank = rest).is_none();

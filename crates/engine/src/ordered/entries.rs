@@ -1,4 +1,9 @@
-//! The entries of a leaf while it is rebuilt: split, merged, or given another prefix.
+//! An editable copy of a leaf, used to split it, merge it, or change its prefix.
+//!
+//! Each entry stores only a tag: the three key bytes that follow the leaf's prefix. Entries that
+//! cannot be told apart in memory are said to *tie*, and searching among them requires reading the
+//! log. Shortening the prefix needs no reads but can create ties. Lengthening it can resolve ties
+//! but requires reading each key.
 //!
 //! ```text
 //!  prefix "user:0", tags "012" "013" "047"     the keys start with "user:0012", "user:0013", …
@@ -22,14 +27,15 @@ use super::sync::AtomicU64;
 use super::sync::Ordering::Relaxed;
 use crate::ids::Location;
 
-/// So many entries with the same tag get a leaf of their own, whose prefix can be longer.
+/// The number of entries with the same tag at which they are moved to their own leaf, where a
+/// longer prefix can distinguish them.
 pub const MANY_TIES: usize = 16;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entries {
     pub prefix: Vec<u8>,
     pub words: Vec<u64>,
-    /// Empty, or one for each entry.
+    /// One `Head` per entry, or empty if the leaf stores no heads.
     pub heads: Vec<Head>,
 }
 
@@ -40,7 +46,7 @@ impl Entries {
         Entries { prefix: leaf.prefix().collect(), words, heads: leaf.heads().collect() }
     }
 
-    /// A single entry, of which as much as possible is known.
+    /// Creates a leaf with a single entry, using as much of `key` as possible for the prefix.
     pub fn single(key: &[u8], target: Target) -> Entries {
         let prefix = key[..key.len().min(LONGEST_PREFIX)].to_vec();
         let mut single = Entries { prefix, ..Entries::default() };
@@ -52,7 +58,7 @@ impl Entries {
         self.words.len()
     }
 
-    /// Inserts a key that has the prefix.
+    /// Inserts `key` at index `at`. The key must start with the leaf's prefix.
     pub fn insert(&mut self, at: usize, key: &[u8], Target { location, content }: Target) {
         if content != Content::Plain || !self.heads.is_empty() {
             self.heads.resize(self.len(), Head::UNKNOWN);
@@ -68,23 +74,24 @@ impl Entries {
         self.words.drain(places);
     }
 
-    /// Number of entries above which the leaf is split.
+    /// Returns the maximum number of entries that the leaf can hold before it is split.
     pub fn capacity(&self) -> usize {
         if self.heads.is_empty() { CAPACITY } else { CAPACITY_WITH_HEADS }
     }
 
-    /// Number of elements in all records.
+    /// Returns the total number of elements in the leaf's records.
     pub fn elements(&self) -> u64 {
         self.heads.iter().map(|head| head.elements()).sum::<u64>().max(self.len() as u64)
     }
 
-    /// Whether only the records of two entries can distinguish them.
+    /// Returns whether two entries can be distinguished only by reading their keys from the log.
     fn is_tie(&self, one: usize, other: usize) -> bool {
         tag_of(self.words[one]) == tag_of(self.words[other])
             && self.heads.get(one).is_none_or(|head| head.compare(self.heads[other]).is_none())
     }
 
-    /// The known bytes of a key: prefix and tag. Zeros at the end may be padding.
+    /// Returns the key bytes that are held in memory: the prefix followed by the tag. Trailing
+    /// zeros may be padding.
     fn known(&self, at: usize) -> impl Iterator<Item = u8> {
         let tag = self.words[at].to_be_bytes();
         self.prefix.iter().copied().chain(tag.into_iter().take(TAG_BYTES))
@@ -106,18 +113,21 @@ impl Entries {
         self.prefix.truncate(length);
     }
 
-    /// Number of entries that tie with the one before.
+    /// Returns the number of entries that cannot be distinguished from their predecessor without
+    /// reading the log.
     fn ties(&self) -> usize {
         (1..self.len()).filter(|at| self.is_tie(at - 1, *at)).count()
     }
 
-    /// Whether so many entries have the same tag that a search reads several records.
+    /// Returns whether so many entries share a tag that a lookup would have to read several
+    /// records.
     pub fn has_many_ties(&self) -> bool {
         (MANY_TIES..=self.len()).any(|end| self.is_tie(end - MANY_TIES, end - 1))
     }
 
-    /// Whether the prefix should be longer. Asked before keys tie, while there are fewer of them to
-    /// read: with evenly distributed keys, when one in 64 would tie.
+    /// Returns whether the prefix should be lengthened. This triggers before tags actually collide,
+    /// while there are fewer keys to read: for uniformly distributed keys, when one in 64 would
+    /// collide.
     fn is_coarse(&self) -> bool {
         let first = self.words[0];
         let last = self.words[self.len() - 1];
@@ -125,8 +135,9 @@ impl Entries {
         (self.heads.is_empty() && span < 64 * self.len() as u64) || self.ties() * 8 >= self.len()
     }
 
-    /// Extends the prefix to all that the keys share, if that distinguishes more of them. If a
-    /// record cannot be read, the prefix stays as it is, and searches read more records.
+    /// Extends the prefix to the longest common prefix of the keys, if that distinguishes more of
+    /// them. Read errors are ignored, because keeping the old prefix only makes lookups read more
+    /// records.
     pub fn refine<R: Records>(&mut self, records: &R) {
         let _ = self.try_refine(records);
     }
@@ -153,20 +164,22 @@ impl Entries {
         Ok(())
     }
 
-    /// Number of known bytes after which entry `at` differs from the one before. `None` if they tie.
+    /// Returns the number of leading key bytes needed to distinguish entry `at` from its
+    /// predecessor, or `None` if their tags are equal.
     fn difference(&self, at: usize) -> Option<usize> {
         let different = tag_of(self.words[at - 1]) ^ tag_of(self.words[at]);
         (different != 0).then(|| self.prefix.len() + different.leading_zeros() as usize / 8 + 1)
     }
 
-    /// Writes the shortest string that is greater than the key before entry `at`, and not greater
-    /// than its key.
+    /// Returns the shortest byte string that is greater than the key at `at - 1`, and less than or
+    /// equal to the key at `at`.
     ///
     /// # Errors
-    /// If the entries tie and a record cannot be read.
+    /// Fails if the full keys are needed and a record cannot be read.
     pub fn separator<R: Records>(&self, at: usize, records: &R) -> Result<Vec<u8>, R::Error> {
         if let Some(length) = self.difference(at) {
-            // The last of these bytes is greater than the one before it, so it is no padding.
+            // The last byte taken is greater than the corresponding byte of the previous key, so it
+            // cannot be zero padding.
             return Ok(self.known(at).take(length).collect());
         }
         if let Some(separator) = self.separator_of_heads(at) {
@@ -183,8 +196,8 @@ impl Entries {
         head.with_start(|key| key.get(..=before.with_start(|it| common(it, key))).map(Vec::from))
     }
 
-    /// Where to split. Near the middle, and where few bytes separate the halves, as between two
-    /// collections.
+    /// Chooses a split point near the middle of the leaf. Prefers one with a short separator key,
+    /// such as the boundary between two collections.
     pub fn middle(&self) -> usize {
         let middle = self.len() / 2;
         let length = self.len();
@@ -196,10 +209,11 @@ impl Entries {
         near.or_else(|| best(length / 4, length - length / 4)).unwrap_or(middle)
     }
 
-    /// As [`middle`](Entries::middle), but avoids places where a record cannot be read.
+    /// Chooses a split point like [`middle`](Entries::middle), but avoids points whose separator
+    /// depends on an unreadable record.
     ///
     /// # Errors
-    /// If there is no other place.
+    /// Fails if every split point depends on an unreadable record.
     pub fn readable_middle<R: Records>(&self, records: &R) -> Result<usize, R::Error> {
         let middle = self.middle();
         let Err(error) = self.separator(middle, records) else { return Ok(middle) };
@@ -208,20 +222,22 @@ impl Entries {
         readable.min_by_key(|at| at.abs_diff(middle)).ok_or(error)
     }
 
-    /// The entries around entry `at` that tie with it.
+    /// Returns the range of entries around `at` that cannot be distinguished from it without
+    /// reading the log.
     pub fn group(&self, at: usize) -> std::ops::Range<usize> {
         let is_tie = |other: &usize| self.is_tie(at, *other);
         let before = (0..at).rev().take_while(is_tie).count();
         at - before..at + 1 + (at + 1..self.len()).take_while(is_tie).count()
     }
 
-    /// Splits off the entries from `at` on.
+    /// Removes and returns the entries from index `at` to the end.
     pub fn split_off(&mut self, at: usize) -> Entries {
         let heads = self.heads.split_off(at.min(self.heads.len()));
         Entries { prefix: self.prefix.clone(), words: self.words.split_off(at), heads }
     }
 
-    /// Adds the entries of the next leaf. The prefix becomes what both share.
+    /// Appends the entries of the next leaf, shortening the prefix to the part that both leaves
+    /// share.
     pub fn append(&mut self, mut next: Entries) {
         let shared = common(&self.prefix, &next.prefix);
         self.shorten(shared);

@@ -1,4 +1,8 @@
-//! Frees the nodes of old versions.
+//! Reclaims the nodes of old tree versions.
+//!
+//! A node that a batch replaces cannot be freed immediately, because lock-free readers may still be
+//! using it. The node is *retired* to a queue instead, and freed once all readers of earlier
+//! versions have finished.
 //!
 //! ```text
 //!  batch 7 replaces a node ─▶ queue: (node, 7) ─▶ readers of versions before 7 have left ─▶ free
@@ -6,10 +10,11 @@
 //!                                                   └─▶ kept until the snapshot is dropped
 //! ```
 //!
-//! A node knows the batch that created it. So a snapshot keeps only the nodes that it contains, and
-//! does not delay others, however long it lasts.
+//! Each node records the version that created it. A snapshot therefore retains only the nodes that
+//! it contains, and does not delay the reclamation of other nodes however long it lives.
 //!
-//! Dropping a range retires whole subtrees. They are taken apart here, a few nodes with each batch.
+//! Removing a key range retires whole subtrees. They are freed incrementally, a few nodes per
+//! batch.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,21 +27,22 @@ use super::memory::{Arena, Block};
 use super::view::Root;
 use crate::reclaim::{collect, defer, pin};
 
-/// Waiting blocks from which on the epoch is advanced, so that memory is reused while it is in the
-/// cache.
+/// The number of retired blocks that triggers an epoch advance, so that their memory is reused
+/// while it is still in the CPU cache.
 const MANY_WAITING: usize = 64;
 
-/// Blocks that a batch frees in addition to as many as it retires.
+/// How many more blocks each batch may free than it retires, which ensures that the backlog
+/// shrinks.
 const FREED_AT_LEAST: usize = 4;
-/// Batches after which free memory is gathered.
+/// The number of batches after which recently freed blocks are returned to their pages.
 const GATHER_INTERVAL: u64 = 4096;
 
-/// What a version does not contain any more.
+/// The extent of a retired allocation: a single block or a whole subtree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// A block of so many units.
+    /// A single block, with its size in allocation units.
     Block(u32),
-    /// A node and all nodes below it. A leaf has height 0.
+    /// A whole subtree, given by its root and height. A leaf has height 0.
     Tree(Child, u8),
 }
 
@@ -44,22 +50,22 @@ pub enum Part {
 pub struct Retired {
     block: Block,
     part: Part,
-    /// The first version without it.
+    /// The first version of the tree that no longer contains the block.
     version: Version,
 }
 
-/// A snapshot and the nodes that only it needs.
+/// A live snapshot and the retired nodes that are retained on its behalf.
 struct Held {
     number: u64,
     root: Root,
     kept: Vec<Retired>,
 }
 
-/// The snapshots of a tree.
+/// Tracks the live snapshots of a tree and the nodes that they retain.
 #[derive(Default)]
 pub struct Snapshots {
     all: Mutex<All>,
-    /// False if `all` has nothing, so that a batch need not lock it.
+    /// `false` if there are no snapshots or released nodes, which lets a batch skip the mutex.
     is_used: AtomicBool,
 }
 
@@ -67,7 +73,7 @@ pub struct Snapshots {
 struct All {
     held: Vec<Held>,
     last: u64,
-    /// Nodes of dropped snapshots.
+    /// Nodes that dropped snapshots were retaining, which the writer has yet to reclaim.
     released: Vec<Retired>,
 }
 
@@ -76,8 +82,10 @@ impl Snapshots {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps the nodes of `root`. The caller has loaded it under a guard that it still holds. The
-    /// writer frees the first of them after that guard is gone, so it sees this snapshot.
+    /// Registers a snapshot of `root` and returns its ID.
+    ///
+    /// The caller must still hold the epoch guard under which it loaded `root`. The writer cannot
+    /// free any of the nodes until that guard is dropped, and by then it sees the snapshot.
     pub fn hold(&self, root: Root) -> u64 {
         let mut all = self.lock();
         all.last += 1;
@@ -99,12 +107,12 @@ impl Snapshots {
         self.lock().held.iter().map(|held| held.root).collect()
     }
 
-    /// Whether there is a snapshot.
+    /// Returns whether any snapshot is live.
     pub fn exist(&self) -> bool {
         !self.lock().held.is_empty()
     }
 
-    /// Takes the nodes of dropped snapshots.
+    /// Removes and returns the nodes that dropped snapshots were retaining.
     fn take_released(&self) -> Vec<Retired> {
         if !self.is_used.load(Ordering::Acquire) {
             return Vec::new();
@@ -114,7 +122,8 @@ impl Snapshots {
         std::mem::take(&mut all.released)
     }
 
-    /// Keeps a retired block, created by batch `born`, if a snapshot contains it.
+    /// Hands a retired block, created in version `born`, to a snapshot that contains it. Returns
+    /// `false` if no snapshot does.
     fn keep(&self, retired: Retired, born: Version) -> bool {
         let mut all = self.lock();
         let versions = born..retired.version;
@@ -123,7 +132,7 @@ impl Snapshots {
     }
 }
 
-/// Nodes that wait for their last reader.
+/// A queue of retired nodes, which are freed once no reader can access them.
 pub struct Garbage {
     queue: VecDeque<Retired>,
     /// Number of blocks and subtrees retired by the current batch.
@@ -131,9 +140,9 @@ pub struct Garbage {
     /// Number of blocks retired since the epoch was advanced.
     since_advance: usize,
     snapshots: Arc<Snapshots>,
-    /// All readers of versions before this one have left.
+    /// The reclamation horizon: all readers of earlier versions have finished.
     passed: Arc<AtomicU64>,
-    /// The next value of `passed`.
+    /// The version to which `passed` will advance when the pending epoch callback runs.
     awaited: u64,
 }
 
@@ -160,7 +169,7 @@ impl Garbage {
         self.queue.push_back(Retired { block, part: Part::Block(units), version });
     }
 
-    /// Retires a node of this height and all nodes below it.
+    /// Queues the whole subtree rooted at `node` for reclamation.
     pub fn retire_tree(&mut self, node: Child, height: u8, version: Version) {
         self.recent += 1;
         self.queue.push_back(Retired {
@@ -170,7 +179,8 @@ impl Garbage {
         });
     }
 
-    /// Forgets what was retired for `version`, as it will not be published. Returns the subtrees.
+    /// Cancels the retirements made for `version`, whose batch is being rolled back. Returns the
+    /// affected subtrees and their heights.
     pub fn revoke(&mut self, version: Version) -> Vec<(Child, u8)> {
         self.recent = 0;
         let kept = self.queue.partition_point(|retired| retired.version < version);
@@ -181,17 +191,17 @@ impl Garbage {
         self.queue.drain(kept..).filter_map(tree).collect()
     }
 
-    /// Number of retired blocks and subtrees.
+    /// Returns the number of blocks and subtrees awaiting reclamation.
     pub fn len(&self) -> usize {
         self.queue.len()
     }
 
-    /// Whether any block that was retired up to `version` is not free yet.
+    /// Returns whether any block retired in `version` or earlier is still awaiting reclamation.
     pub fn has_until(&self, version: Version) -> bool {
         self.queue.front().is_some_and(|retired| retired.version <= version)
     }
 
-    /// Units of all blocks that are not free yet.
+    /// Returns the total size, in allocation units, of the blocks awaiting reclamation.
     #[cfg(test)]
     pub fn units(&self, arena: &Arena) -> u64 {
         let snapshots = self.snapshots.lock();
@@ -208,7 +218,8 @@ impl Garbage {
         units
     }
 
-    /// Frees more blocks than the current batch retired. Called after `version` was published.
+    /// Reclaims garbage after `version` has been published, freeing up to a few more blocks than
+    /// its batch retired.
     pub fn after_publish(&mut self, arena: &mut Arena, version: Version) {
         let retired = std::mem::take(&mut self.recent);
         self.since_advance += retired;
@@ -218,16 +229,16 @@ impl Garbage {
         }
     }
 
-    /// Frees up to `budget` blocks. `version` is the published one. Returns whether the budget was
-    /// used up, so that more blocks may be left.
+    /// Frees up to `budget` blocks. `version` must be the currently published version. Returns
+    /// `true` if the budget was exhausted, in which case more blocks may remain.
     pub fn collect(&mut self, arena: &mut Arena, version: Version, budget: usize) -> bool {
         let passed = self.passed.load(Ordering::Acquire);
         if passed >= self.awaited && !self.queue.is_empty() {
             self.awaited = version.0;
             let noted = Arc::clone(&self.passed);
             let version = version.0;
-            // Any thread may run this, even after that of a later version. If `passed` fell below
-            // `awaited`, nothing would raise it again.
+            // Use `fetch_max` because deferred callbacks can run on any thread and out of order. If
+            // `passed` fell below `awaited`, nothing would ever raise it again.
             defer(&pin(), move || _ = noted.fetch_max(version, Ordering::Release));
         } else if self.since_advance >= MANY_WAITING {
             self.since_advance = 0;
@@ -262,7 +273,8 @@ impl Garbage {
         freed == budget
     }
 
-    /// Queues what belongs to a node, except its own block. Returns the units of that.
+    /// Queues a node's children and separators for reclamation. Returns the size of the node's own
+    /// block in allocation units.
     fn take_apart(&mut self, arena: &Arena, node: Child, height: u8, version: Version) -> u32 {
         let memory = arena.memory();
         let Some(below) = height.checked_sub(1) else {

@@ -1,5 +1,8 @@
-//! Moves nodes out of chunks that are mostly free, so that the memory of these chunks can be
-//! returned.
+//! Defragments the memory of a tree.
+//!
+//! Memory is released one chunk at a time, so a few surviving nodes can keep a mostly empty chunk
+//! allocated. Defragmentation marks such chunks as *draining*, which excludes them from allocation,
+//! and moves their nodes elsewhere.
 //!
 //! ```text
 //!  before    ▓░░▓░░░ ▓▓░▓▓░▓ ▓░▓▓▓░▓    a dropped snapshot or removed keys have left gaps
@@ -7,11 +10,12 @@
 //!  after             ▓▓▓▓▓▓▓ ▓░▓▓▓░▓    the first chunk was removed after its last node
 //! ```
 //!
-//! A node moves as with any change: a batch copies it and publishes a new root. Many short batches
-//! walk through the tree, so that writers wait only briefly.
+//! Moving a node is an ordinary copy-on-write change: a batch copies the node and publishes a new
+//! root. The traversal is spread over many short batches, so that writers are blocked only briefly.
 //!
 //! # Invariants
-//! * If no other batch changes the tree, each run frees at least one chunk, or is the last run.
+//! * Unless another batch modifies the tree, each run either frees at least one chunk or is the
+//!   final run.
 
 use super::Tree;
 use super::header::{Header, Version};
@@ -20,49 +24,57 @@ use super::leaf::leaf_units;
 use super::memory::{Block, CHUNK, Use};
 use super::writer::Writer;
 
-/// Number of free units that are always tolerated: two chunks, because the newest chunk of leaves
-/// and that of inner nodes are not full yet.
+/// The amount of free space, in allocation units, that never triggers defragmentation. It is two
+/// chunks, because leaves and inner nodes each have a partly filled newest chunk.
 const NEGLIGIBLE: u64 = 2 * CHUNK as u64;
-/// While more old nodes than this wait to be freed, no node is moved, because each move adds one.
+/// Defragmentation pauses while more than this many nodes await reclamation, because every move
+/// adds to that backlog.
 const MANY_WAITING: usize = 1 << 14;
 
-/// The state between two steps. A run drains some chunks, in one or more walks through the tree.
+/// The progress of incremental defragmentation. Each run drains a set of chunks in one or more
+/// traversals of the tree.
 #[derive(Default)]
 pub struct Gathering {
-    /// The rank at which the next step continues.
+    /// The rank of the entry at which the next defragmentation step resumes.
     next: u32,
-    /// The version at the end of the last walk. The next one waits until its old nodes are free.
+    /// The tree version at the end of the previous traversal. The next traversal waits until all
+    /// nodes retired up to this version have been freed.
     walked: Option<Version>,
-    /// The published version after the last step. If it is another one now, a batch has changed the
-    /// tree meanwhile.
+    /// The published version after the previous step, used to detect whether another batch has
+    /// modified the tree since.
     published: Option<Version>,
-    /// Maximum number of free units with which a run starts. With more, the last run has not freed
-    /// a chunk, and the next one would not either. `None` after another batch has changed the tree.
+    /// The maximum number of free units at which another run may start. Exceeding it means that the
+    /// previous run freed no chunk, so another would be futile. Reset to `None` when another batch
+    /// modifies the tree.
     limit: Option<u64>,
 }
 
-/// The part of a walk through the leaves that one step does.
+/// The traversal state of a single defragmentation step.
 struct Walk {
-    /// The rank at which the step begins. Earlier steps have passed the entries before it.
+    /// The rank of the entry at which this step begins. Earlier steps have visited the preceding
+    /// entries.
     from: u32,
-    /// The rank that the step has reached.
+    /// The rank of the entry that the traversal has reached.
     at: u32,
     /// Number of nodes that may still be copied or searched.
     budget: usize,
 }
 
 impl Walk {
-    /// Whether the step ends here. Each step passes at least one leaf.
+    /// Returns whether the step should stop. Every step visits at least one leaf, which guarantees
+    /// progress.
     fn is_over(&self) -> bool {
         self.budget == 0 && self.at > self.from
     }
 }
 
 impl Tree {
-    /// Moves up to about `budget` nodes, if the free memory is more than `tolerated` percent of the
-    /// memory in use. Returns whether it should be called again soon. For background maintenance.
+    /// Performs one step of background defragmentation, moving up to roughly `budget` nodes if free
+    /// memory exceeds `tolerated` percent of the memory in use. Returns whether it should be called
+    /// again soon.
     pub fn gather(&self, budget: usize, tolerated: u64) -> bool {
-        // A snapshot keeps the old nodes, so copies would only need more memory.
+        // A snapshot would retain the original nodes, so moving them would only increase memory
+        // usage.
         if self.snapshots.exist() {
             return false;
         }
@@ -100,19 +112,20 @@ impl Writer {
         if walk.at < top.entries {
             self.gathering.next = walk.at;
         } else {
-            // Other batches may have moved leaves to ranks that the walk had passed. If chunks are
-            // still drained, there is another walk.
+            // Other batches may have shifted leaves into the range already visited, so prepare
+            // another traversal in case some chunks are still not empty.
             self.gathering.next = 0;
             self.gathering.walked = Some(self.root.version);
         }
         true
     }
 
-    /// Chooses chunks to drain if much memory is free. Returns whether there are any.
+    /// Selects chunks to drain if free memory exceeds the tolerated share. Returns whether any were
+    /// selected.
     fn start_draining(&mut self, tolerated: u64) -> bool {
         let is_exact = self.garbage.len() == 0;
-        // Old nodes still count as used. Unless the tree changes, they are free soon, which makes
-        // the number of free units exact.
+        // Retired nodes still count as used memory. While the tree is unchanged they will be freed
+        // soon, so wait for an exact count of free units.
         if self.gathering.limit.is_some() && !is_exact {
             return false;
         }
@@ -123,12 +136,14 @@ impl Writer {
         }
         self.gathering.limit = Some(if is_exact { free - u64::from(CHUNK) } else { u64::MAX });
         self.gathering.next = 0;
-        // A walk does not move the block of the root, because no node refers to it.
+        // Exclude the chunk that holds the root descriptor. No node points to that block, so the
+        // traversal would never move it.
         self.arena.drain(self.published.1);
         self.arena.is_draining()
     }
 
-    /// Moves a node and those below it, as far as their chunks are drained. Returns the new node.
+    /// Moves the nodes of a subtree out of the chunks that are being drained. Returns the subtree's
+    /// new root.
     fn move_nodes(&mut self, mut node: Child, height: u8, walk: &mut Walk) -> Child {
         let Some(below) = height.checked_sub(1) else {
             walk.at += node.entries;
@@ -166,7 +181,7 @@ impl Writer {
         node
     }
 
-    /// Copies a published block, and retires it.
+    /// Copies a published block and queues the original for reclamation.
     fn move_block(&mut self, pool: Use, old: Block, units: u32) -> Block {
         let version = self.root.version;
         let new = self.arena.duplicate(pool, old, units);

@@ -1,12 +1,15 @@
-//! The head of an entry: the start of its key, and the number of elements in its record.
+//! The *head* of a leaf entry, which stores the first bytes of its key and the number of elements
+//! in its record.
 //!
 //! ```text
 //!  0                        22           23      24
 //!  │ key, padded with zeros │ length + 1 │ count │      length 23 stands for all longer keys
 //! ```
 //!
-//! A server stores many collections in one keyspace. The keys of a small collection share more bytes
-//! than a tag can distinguish, so their leaves also have heads. Other leaves have none.
+//! The server stores many collections in one keyspace. Several small collections can share a leaf,
+//! and the keys within each have such a long common prefix that three-byte tags cannot distinguish
+//! them. Leaves with collection elements therefore also store a head for each entry. Other leaves
+//! do not.
 
 use std::cmp::Ordering;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,13 +23,14 @@ use crate::record::{Kind, Record};
 pub const HEAD_WORDS: usize = 3;
 const KEY_BYTES: usize = 22;
 
-/// What a record contains, according to its tag.
+/// The kind of data that a record contains, as indicated by its value tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Content {
-    /// An ordinary value. It counts as one element, and needs no head.
+    /// An ordinary value, which counts as one element and does not need a `Head` in its leaf.
     Plain,
     Element,
-    /// So many elements. A malformed block with none counts as a single element.
+    /// A block with the given number of elements. A malformed block with a count of zero is treated
+    /// as a single element.
     Block(u8),
 }
 
@@ -40,7 +44,7 @@ impl Content {
         }
     }
 
-    /// `kind` is that of the record which has the effect.
+    /// Classifies the value written by `effect`, which belongs to a record of the given `kind`.
     #[inline]
     pub fn of_effect(kind: Kind, effect: Effect<'_>) -> Content {
         match effect {
@@ -55,7 +59,7 @@ impl Content {
     }
 }
 
-/// The record to which an entry refers.
+/// The location and content type of the record that an index entry points to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Target {
     pub location: Location,
@@ -72,7 +76,8 @@ impl From<Location> for Target {
 pub struct Head(pub [u64; HEAD_WORDS]);
 
 impl Head {
-    /// For an entry that is older than the heads of its leaf. Its record is no block.
+    /// The placeholder for an entry that was inserted before its leaf began storing heads. Such an
+    /// entry never points to a block of elements.
     pub const UNKNOWN: Head = Head([0; HEAD_WORDS]);
 
     #[inline]
@@ -98,7 +103,7 @@ impl Head {
         self.0[2] as u8 > 0
     }
 
-    /// Number of elements in the record.
+    /// Returns the number of elements in the record.
     #[inline]
     pub fn elements(self) -> u64 {
         (self.0[2] & 0xff).max(1)
@@ -114,21 +119,22 @@ impl Head {
         self.length().is_some_and(|length| length <= KEY_BYTES)
     }
 
-    /// Passes the known bytes of the key to `take`.
+    /// Calls `take` with the leading key bytes that are stored in this head.
     #[inline]
     pub fn with_start<R>(self, take: impl FnOnce(&[u8]) -> R) -> R {
         let length = self.length().unwrap_or(0).min(KEY_BYTES);
         take(&self.0.map(u64::to_be_bytes).as_flattened()[..length])
     }
 
-    /// The order of the known parts of two keys. `None` if a head is unknown.
+    /// Compares the stored leading bytes of two keys. Returns `None` if either head is `UNKNOWN`.
     #[inline]
     pub fn compare_start(self, other: Head) -> Option<Ordering> {
         let start = |Head([first, second, third])| (first, second, third >> 8);
         self.length().and(other.length()).map(|_| start(self).cmp(&start(other)))
     }
 
-    /// The order of two keys. `None` if only their records can decide it.
+    /// Compares two keys by their heads. Returns `None` if the full keys must be read from the log
+    /// to determine the order.
     #[inline]
     pub fn compare(self, other: Head) -> Option<Ordering> {
         self.compare_start(other).filter(|order| order.is_ne() || self.has_whole_key())

@@ -1,4 +1,4 @@
-//! The first word of every block.
+//! The 64-bit header at the start of every block of tree memory.
 //!
 //! ```text
 //! 63                                   16 15          8 7           0
@@ -7,25 +7,25 @@
 //! └──────────────────────────────────────┴─────────────┴─────────────┘
 //! ```
 //!
-//! In a leaf, the highest bit of `count` is [`WITH_HEADS`].
+//! In a leaf, the highest bit of `count` is the [`WITH_HEADS`] flag.
 
 use super::sync::AtomicU64;
 use super::sync::Ordering::Relaxed;
 
-/// The number of a batch since the tree was created. 48 bits last for eight years at a million
-/// batches a second.
+/// A version of the tree, counted in batches since its creation. Headers store 48 bits of it,
+/// enough for eight years at a million batches per second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version(pub u64);
 
-/// The bit in the count of a leaf whose entries have [heads](super::head).
+/// A flag in a leaf's count field, set if the leaf stores a [head](super::head) for each entry.
 pub const WITH_HEADS: u8 = 0x80;
 
-/// What is known of a block without reading more.
+/// The metadata stored in the first word of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// The batch that created the block.
+    /// The version of the batch that created the block.
     pub version: Version,
-    /// Bytes of the prefix of a leaf.
+    /// The length in bytes of a leaf's common key prefix.
     pub prefix: u8,
     /// Number of entries, children or separators.
     pub count: u8,

@@ -1,4 +1,4 @@
-//! An inner node: its children, and how many entries are below each.
+//! Inner nodes, which store their children and the number of entries in each child's subtree.
 //!
 //! ```text
 //!  node                  header │ child 0 │ child 1 │ …
@@ -6,8 +6,8 @@
 //!  an inner node         entries u32, block u32 │ size u32, separators u32 │ elements u64
 //! ```
 //!
-//! What a search needs of a node stands in its parent. So all of the node is loaded into the CPU
-//! cache at once, and a level costs one access to memory.
+//! A node's address and size are stored in its parent. A lookup can therefore fetch all of the
+//! node's cache lines in parallel, so each level costs the latency of only one memory access.
 
 use super::branch::Branch;
 use super::header::{Header, Version};
@@ -16,22 +16,22 @@ use super::separators::Separators;
 use super::sync::AtomicU64;
 use super::sync::Ordering::Relaxed;
 
-/// Maximum number of children.
+/// Maximum number of children of an inner node.
 pub const FANOUT: usize = if cfg!(loom) { 3 } else { 64 };
-/// The word of the first child.
+/// The offset of the first child within a node, in words.
 const CHILDREN: usize = 1;
 
-/// A subtree.
+/// A parent's reference to a subtree, with the subtree's entry and element counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Child {
     pub block: Block,
-    /// Number of entries in it.
+    /// Number of entries in the subtree.
     pub entries: u32,
-    /// Number of elements in their records, see [`head`](super::head).
+    /// Total number of elements in the subtree's records; see [`head`](super::head).
     pub elements: u64,
-    /// Number of children. 0 for a leaf.
+    /// Number of direct children of the node, or 0 for a leaf.
     pub size: u32,
-    /// The separators between the children. Unused for a leaf.
+    /// The block that holds the node's separator keys. Unused for a leaf.
     pub separators: Block,
 }
 
@@ -40,7 +40,7 @@ impl Child {
         Child { block, entries: entries as u32, elements, size: 0, separators: Block::from_bits(0) }
     }
 
-    /// Loads a child from one word if it is a leaf, and from three otherwise.
+    /// Decodes a child reference, which occupies one word for a leaf and three for an inner node.
     #[inline]
     pub fn load(words: &[AtomicU64]) -> Child {
         let halves = |word: u64| (Block::from_bits(word as u32), (word >> 32) as u32);
@@ -65,7 +65,8 @@ impl Child {
     }
 }
 
-/// Words of each child in a node of this height. The children of height 1 are leaves.
+/// Returns the number of words per child reference in a node of the given height. At height 1, the
+/// children are leaves.
 #[inline]
 fn words_of_child(height: u8) -> usize {
     if height == 1 { 1 } else { 3 }
@@ -101,7 +102,7 @@ impl<'a> Inner<'a> {
         self.children.chunks_exact(self.width).map(Child::load)
     }
 
-    /// The number of entries below each child.
+    /// Iterates over the number of entries in each child's subtree.
     #[inline]
     pub fn counts(&self) -> impl Iterator<Item = u32> + use<'a> {
         let shift = if self.width == 1 { 48 } else { 32 };
@@ -121,7 +122,8 @@ impl<'a> Inner<'a> {
         }
     }
 
-    /// As `touch`, but does not wait.
+    /// Prefetches the node into the CPU cache if its children are leaves. Unlike `touch`, this does
+    /// not wait for the memory loads.
     #[inline]
     pub fn prefetch(&self) {
         if self.width == 1 {
@@ -130,14 +132,14 @@ impl<'a> Inner<'a> {
         }
     }
 
-    /// The number of the child that may have `key`.
+    /// Returns the index of the child whose key range covers `key`.
     #[inline]
     pub fn child_of(&self, key: &[u8]) -> usize {
         self.touch();
         self.separators().child_of(key)
     }
 
-    /// Changes a child. Only for a node that no reader can see.
+    /// Overwrites a child reference in place. The node must not be visible to readers.
     #[inline]
     pub fn set_child(&self, at: usize, child: Child) {
         child.store(&self.children[at * self.width..][..self.width]);
@@ -152,7 +154,7 @@ impl<'a> Inner<'a> {
         Branch { children: self.children().collect(), separators: self.separators().keys() }
     }
 
-    /// Copies the node to a new block. Both share the separators.
+    /// Copies the node to a new block. The copy shares its separators with the original.
     #[inline]
     pub fn copy_to(&self, version: Version, block: &[AtomicU64]) {
         Header { version, prefix: 0, count: self.len() as u8 }.store(block);
@@ -160,7 +162,7 @@ impl<'a> Inner<'a> {
     }
 }
 
-/// Stores a copy of `node` in a new block, with two children instead of child `at`.
+/// Copies `node` to a new block, replacing the child at index `at` with its two halves.
 pub fn store_split(
     node: Inner<'_>,
     at: usize,
@@ -178,13 +180,13 @@ pub fn store_split(
     copy(&after[node.width..], &end[..after.len() - node.width]);
 }
 
-/// Units of an inner node, without its separators.
+/// Returns the size of an inner node in allocation units, excluding its separators.
 #[inline]
 pub fn inner_units(size: usize, height: u8) -> u32 {
     units(CHILDREN + size * words_of_child(height))
 }
 
-/// Stores the children of a new node.
+/// Writes the header and children of a new inner node to `block`.
 pub fn store(branch: &Branch, height: u8, version: Version, block: &[AtomicU64]) {
     debug_assert!(branch.len() <= FANOUT);
     debug_assert_eq!(branch.separators.len() + 1, branch.len(), "separators lie between children");

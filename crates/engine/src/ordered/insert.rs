@@ -1,4 +1,4 @@
-//! Adds a key, and splits full leaves.
+//! Inserts keys into the tree, splitting leaves that are full.
 
 use super::Records;
 use super::branch::Branch;
@@ -11,10 +11,10 @@ use super::writer::Writer;
 use crate::ids::Location;
 
 impl Writer {
-    /// Sets the location of `key`. Returns the location before.
+    /// Inserts or updates the entry for `key`, and returns its previous location.
     ///
     /// # Errors
-    /// If a record cannot be read. Nothing is changed then.
+    /// Fails if a record cannot be read, in which case the tree is unchanged.
     pub fn insert<R: Records>(
         &mut self,
         key: &[u8],
@@ -46,8 +46,8 @@ impl Writer {
         }
     }
 
-    /// Changes the location of `key` from `old` to `new`. Returns false if its record is not at
-    /// `old`. Reads no record.
+    /// Changes the location of `key` from `old` to `new` without reading the log. Returns `false`
+    /// if the key's record is not at `old`.
     pub fn replace_record(&mut self, key: &[u8], old: Location, new: Target) -> bool {
         let Some((child, at)) = self.descend_to_record(key, old) else { return false };
         let changed = self.splice(child, at, 1, Some((key, new)));
@@ -55,7 +55,8 @@ impl Writer {
         true
     }
 
-    /// The leaves that replace a leaf when a key is added.
+    /// Inserts a key that requires splitting its leaf or changing the leaf's prefix. Returns the
+    /// leaves that replace `old`.
     #[cold]
     fn rebuild<R: Records>(
         &mut self,
@@ -77,7 +78,8 @@ impl Writer {
             && (at == 0 || at == all.len() - 1)
             && let Ok(separator) = all.separator(at.max(1), records)
         {
-            // Keys that come in order fill the leaves.
+            // Start a new leaf instead of splitting in the middle, so that sequential inserts
+            // produce full leaves.
             let new = self.store_leaf(&Entries::single(key, target));
             return Ok(pair(place_children(at == 0, new, old), &separator));
         }
@@ -92,7 +94,7 @@ impl Writer {
         self.divide(old, all, &cuts, records)
     }
 
-    /// Replaces a leaf by several, divided at `cuts`.
+    /// Splits a leaf at the indexes in `cuts` and returns the resulting leaves.
     fn divide<R: Records>(
         &mut self,
         old: Child,
@@ -117,8 +119,9 @@ impl Writer {
         Ok(new)
     }
 
-    /// Adds a key that lacks the prefix of its leaf. It gets a leaf of its own if a shorter prefix
-    /// would make many entries tie. Reads no record.
+    /// Inserts a key that does not start with its leaf's prefix, without reading the log. The key
+    /// gets a new leaf if the old one is full, or if shortening the prefix would make many tags
+    /// collide.
     fn add_outside(
         &mut self,
         old: Child,
@@ -138,7 +141,8 @@ impl Writer {
             return Branch::of(self.store_leaf(&shorter));
         }
         if !is_first {
-            // All keys of the old leaf have this byte, and the new key has a greater one.
+            // All keys in the old leaf share this byte and the new key's byte is greater, so
+            // incrementing it yields a valid separator.
             separator[shared] += 1;
         }
         let new = self.store_leaf(&Entries::single(key, target));
@@ -146,8 +150,8 @@ impl Writer {
     }
 }
 
-/// Whether it is time to give entries with the same tag a leaf of their own. Not with each new one,
-/// as it may not help.
+/// Returns whether entries that share a tag should be moved to their own leaf. This may not help,
+/// so it is retried only when their number doubles.
 fn is_crowded(ties: usize) -> bool {
     ties >= MANY_TIES && ties.is_power_of_two()
 }

@@ -1,4 +1,4 @@
-//! A leaf: entries in the order of their keys.
+//! Leaf nodes, which hold index entries in key order.
 //!
 //! ```text
 //!  ┌────────┬──────────────────┬─────────┬─────────┬─────┐       entry: 63   40 39         0
@@ -6,14 +6,15 @@
 //!  └────────┴──────────────────┴─────────┴─────────┴─────┘
 //! ```
 //!
-//! All keys of the leaf start with its prefix. The tag has the next three bytes of the key, padded
-//! with zeros. A search looks into the log only for entries with the tag of the wanted key.
-//! In some leaves, a [head](super::head) for each entry follows the entries.
+//! All keys in a leaf start with the leaf's prefix. An entry's *tag* holds the next three bytes of
+//! its key, padded with zeros. A lookup reads the log only for entries whose tag matches the search
+//! key. Some leaves also store one [head](super::head) per entry, after the entries.
 //!
 //! # Invariants
-//! * Only the tags and locations of a published leaf change, by compaction: one store to a word.
-//! * The entries are in the order of their keys, so also in the order of their tags.
-//! * A block has exactly the units that its content needs.
+//! * A published leaf is immutable, except that compaction may rewrite an entry's word (its tag and
+//!   location) with a single atomic store.
+//! * Entries are sorted by key, and therefore also by tag.
+//! * A leaf's block has exactly as many allocation units as its contents require.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -29,24 +30,26 @@ use super::sync::AtomicU64;
 use super::sync::Ordering::{Acquire, Relaxed, Release};
 use crate::ids::Location;
 
-/// Maximum number of entries.
+/// Maximum number of entries in a leaf.
 pub const CAPACITY: usize = if cfg!(loom) { 4 } else { 64 };
-/// A leaf with heads is split earlier, as each change copies four times as much for an entry.
+/// Maximum number of entries in a leaf that stores heads. The limit is lower because such entries
+/// are four times as large, and every change copies the leaf.
 pub const CAPACITY_WITH_HEADS: usize = CAPACITY / 2;
-/// Longest prefix that is stored. If keys share more, their tags are equal.
+/// Maximum length of a leaf's prefix in bytes. Keys with a longer common prefix can end up with
+/// equal tags.
 pub const LONGEST_PREFIX: usize = u8::MAX as usize;
-/// Words of the prefix of most leaves.
+/// The typical length of a leaf's prefix in words, used to estimate how much to prefetch.
 const USUAL_PREFIX: usize = 2;
-/// Bytes of a key in a tag.
+/// Number of key bytes stored in an entry's tag.
 pub const TAG_BYTES: usize = (u64::BITS - Location::BITS) as usize / 8;
 
-/// The three bytes of `key` from `at` on, in the upper bits of a word.
+/// Returns the three bytes of `key` starting at offset `at`, in the upper bits of a word.
 #[inline]
 pub fn tag(key: &[u8], at: usize) -> u64 {
     word(key, at) >> Location::BITS << Location::BITS
 }
 
-/// The tag of an entry, in the upper bits of a word.
+/// Extracts the tag from an entry, leaving it in the upper bits of the word.
 #[inline]
 pub fn tag_of(entry: u64) -> u64 {
     entry >> Location::BITS << Location::BITS
@@ -57,16 +60,17 @@ pub fn location_of(entry: u64) -> Location {
     Location::from_bits(entry & !(u64::MAX << Location::BITS))
 }
 
-/// Where a key belongs in a leaf.
+/// The result of searching a leaf for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// The leaf has the key.
+    /// The key was found at this index.
     Entry(usize),
-    /// It belongs before entry `at`. So many entries have its tag.
+    /// The key is absent and would be inserted at index `at`. `ties` is the number of entries that
+    /// share its tag.
     Gap { at: usize, ties: usize },
-    /// It lacks the prefix, and is less than all keys.
+    /// The key does not start with the leaf's prefix and sorts before all of its entries.
     Before,
-    /// It lacks the prefix, and is greater than all keys.
+    /// The key does not start with the leaf's prefix and sorts after all of its entries.
     After,
 }
 
@@ -75,7 +79,7 @@ pub struct Leaf<'a> {
     prefix_length: usize,
     prefix: &'a [AtomicU64],
     entries: &'a [AtomicU64],
-    /// Empty, or one for each entry.
+    /// One encoded `Head` per entry, or empty if the leaf stores no heads.
     heads: &'a [[AtomicU64; HEAD_WORDS]],
 }
 
@@ -93,11 +97,12 @@ impl<'a> Leaf<'a> {
         Leaf { prefix_length, prefix, entries, heads }
     }
 
-    /// Starts to load a leaf into the CPU cache.
+    /// Prefetches a leaf into the CPU cache.
     #[inline]
     pub fn prefetch(memory: Memory<'_>, leaf: Child) {
         let block = memory.words(leaf.block);
-        // The length of the prefix is not known before the header has arrived.
+        // Assume a typical prefix length, because the actual one is in the header, which has not
+        // been loaded yet.
         prefetch(&block[..block.len().min(1 + USUAL_PREFIX + leaf.entries as usize)]);
     }
 
@@ -106,7 +111,7 @@ impl<'a> Leaf<'a> {
         self.entries.len()
     }
 
-    /// Whether both are the same node.
+    /// Returns whether `self` and `other` refer to the same node in memory.
     pub fn is_same(&self, other: &Leaf<'_>) -> bool {
         std::ptr::eq(self.entries, other.entries)
     }
@@ -125,7 +130,8 @@ impl<'a> Leaf<'a> {
         self.entries[at].load(Relaxed)
     }
 
-    /// The location of an entry. The record there is visible to this thread.
+    /// Returns the record location of entry `at`. The acquire load ensures that the record's
+    /// contents are visible to this thread.
     #[inline]
     pub fn location(&self, at: usize) -> Location {
         location_of(self.entries[at].load(Acquire))
@@ -154,10 +160,10 @@ impl<'a> Leaf<'a> {
         self.len() >= if self.has_heads() { CAPACITY_WITH_HEADS } else { CAPACITY }
     }
 
-    /// Finds `key`.
+    /// Searches the leaf for `key`, returning its position or insertion point.
     ///
     /// # Errors
-    /// If a record with the same tag cannot be read.
+    /// Fails if a record with the same tag cannot be read.
     #[inline]
     pub fn locate<R: Records>(&self, key: &[u8], records: &R) -> Result<Place, R::Error> {
         match compare_prefix(key, self.prefix, self.prefix_length) {
@@ -184,7 +190,8 @@ impl<'a> Leaf<'a> {
         Ok(Place::Gap { at: from, ties })
     }
 
-    /// Number of entries before `cut`, which may be in another leaf.
+    /// Returns the number of entries in this leaf that precede `cut`, which may be outside the
+    /// leaf.
     #[inline]
     pub fn count_before<R: Records>(&self, cut: Cut<'_>, records: &R) -> Result<usize, R::Error> {
         let (key, is_behind) = match cut {
@@ -201,7 +208,8 @@ impl<'a> Leaf<'a> {
         })
     }
 
-    /// Finds `key` among entries of which some cannot be read.
+    /// Searches linearly for `key`, skipping unreadable records. This is the fallback when binary
+    /// search hits a read error.
     #[cold]
     fn search_all<R: Records>(
         &self,
@@ -215,7 +223,8 @@ impl<'a> Leaf<'a> {
         places.find(is_it).map(Place::Entry)
     }
 
-    /// The entries with the tag of `key`.
+    /// Returns the range of entries that may match `key`, judging only by the key bytes held in
+    /// memory.
     #[inline]
     pub fn candidates(&self, key: &[u8]) -> Range<usize> {
         if compare_prefix(key, self.prefix, self.prefix_length).is_ne() {
@@ -225,14 +234,14 @@ impl<'a> Leaf<'a> {
         first..first + ties
     }
 
-    /// The first entry that neither tag nor head distinguishes from `key`, and the number of those.
+    /// Returns the start index and length of the run of entries whose tags and heads match `key`.
     #[inline]
     fn ties_with(&self, key: &[u8]) -> (usize, usize) {
         let tag = tag(key, self.prefix_length);
         if !self.has_heads() {
             return self.with_tag(tag);
         }
-        // Many entries may have this tag.
+        // Many entries may share this tag, so use binary search to find both ends of the run.
         let first = count_less(self.entries, tag);
         let ties = tag
             .checked_add(1 << Location::BITS)
@@ -252,7 +261,7 @@ impl<'a> Leaf<'a> {
         (from, (from..first + ties).take_while(is_tie).count())
     }
 
-    /// The first entry with `tag`, and the number of entries with it.
+    /// Returns the start index and length of the run of entries with the given `tag`.
     #[inline]
     fn with_tag(&self, tag: u64) -> (usize, usize) {
         let first = count_less(self.entries, tag);
@@ -260,7 +269,8 @@ impl<'a> Leaf<'a> {
         (first, ties.count())
     }
 
-    /// Whether the leaf has a smaller and a greater key than `key`, as far as tags show.
+    /// Returns whether the tags prove that `key` falls strictly between the leaf's first and last
+    /// keys.
     #[inline]
     pub fn surrounds(&self, key: &[u8]) -> bool {
         let wanted = tag(key, self.prefix_length);
@@ -269,18 +279,19 @@ impl<'a> Leaf<'a> {
             && compare_prefix(key, self.prefix, self.prefix_length).is_eq()
     }
 
-    /// Finds the entry of `key` at `location`, without reading a record.
+    /// Returns the index of the entry for `key` that points to `location`, without reading the log.
     pub fn find(&self, key: &[u8], location: Location) -> Option<usize> {
         self.candidates(key).find(|at| location_of(self.entry(*at)) == location)
     }
 
-    /// Changes the location of an entry. Every root that has this leaf sees it.
+    /// Updates an entry's location in place. The change is visible in every version of the tree
+    /// that shares this leaf.
     pub fn move_to(&self, at: usize, location: Location) {
         self.entries[at].store(tag_of(self.entry(at)) | location.bits(), Release);
     }
 }
 
-/// Units of a leaf with this header.
+/// Returns the size, in allocation units, of a leaf with the given header.
 #[inline]
 pub fn leaf_units(header: Header) -> u32 {
     let width = if has_heads(header) { 1 + HEAD_WORDS } else { 1 };
@@ -292,7 +303,7 @@ pub fn has_heads(header: Header) -> bool {
     header.count & WITH_HEADS != 0
 }
 
-/// The word of the first entry.
+/// Returns the offset of the first entry within a leaf, in words.
 #[inline]
 pub fn entries_start(header: Header) -> usize {
     1 + words(header.prefix.into())

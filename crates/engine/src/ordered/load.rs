@@ -1,7 +1,8 @@
-//! Copies a tree leaf by leaf, for a checkpoint, and builds one from leaves or from sorted keys.
+//! Exports the leaves of a tree for a checkpoint, and bulk-loads a tree from such leaves or from
+//! sorted keys.
 //!
-//! A stored leaf has the tags and the prefix. So a checkpoint is written and loaded without reading
-//! a record.
+//! An exported leaf includes its prefix and tags, so a checkpoint can be written and loaded without
+//! reading any records.
 
 use super::branch::{Branch, Keys};
 use super::bytes::common;
@@ -12,21 +13,23 @@ use super::leaf::{CAPACITY, LONGEST_PREFIX, location_of, tag, tag_of};
 use super::view::View;
 use super::{Batch, Cursor, Location, Tree};
 
-/// A leaf outside of a tree.
+/// An owned copy of a leaf, in the form that checkpoints store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredLeaf {
-    /// Greater than all keys of the previous leaf, and not greater than any key of this one.
+    /// A key that is greater than every key in the previous leaf, and less than or equal to every
+    /// key in this one.
     pub separator: Vec<u8>,
-    /// What all keys start with.
+    /// The prefix shared by all keys in the leaf.
     pub prefix: Vec<u8>,
-    /// 24 bits of the key after the prefix, and 40 bits of location.
+    /// The packed entries. Each holds the 24 key bits that follow the prefix, and a 40-bit record
+    /// location.
     pub entries: Vec<u64>,
-    /// Empty, or one for each entry.
+    /// One `Head` per entry, or empty if the leaf stores no heads.
     pub heads: Vec<Head>,
 }
 
 impl StoredLeaf {
-    /// Whether a tree could have stored it.
+    /// Returns whether the leaf has a valid number of entries and its tags are sorted.
     pub fn is_valid(&self) -> bool {
         let is_in_order = self.entries.is_sorted_by_key(|entry| tag_of(*entry));
         (1..=CAPACITY).contains(&self.entries.len()) && is_in_order
@@ -37,7 +40,7 @@ impl StoredLeaf {
     }
 }
 
-/// All leaves of a version, in order.
+/// An iterator over the leaves of one version of the tree, in key order.
 pub struct Leaves<'a>(Option<Cursor<'a>>);
 
 impl<'a> View<'a> {
@@ -45,7 +48,8 @@ impl<'a> View<'a> {
         self.leaves_from(0)
     }
 
-    /// The leaves from the entry with this rank on, which is the first of its leaf.
+    /// Iterates over the leaves, starting at the entry with the given `rank`. That entry must be
+    /// the first in its leaf.
     pub fn leaves_from(&self, rank: u64) -> Leaves<'a> {
         Leaves((rank < self.len()).then(|| self.cursor(rank)))
     }
@@ -66,30 +70,31 @@ impl Iterator for Leaves<'_> {
     }
 }
 
-/// The last node of a level, which is not complete yet.
+/// The rightmost node at one level of the tree, which the loader is still filling.
 #[derive(Default)]
 struct Level {
     separator: Vec<u8>,
     branch: Branch,
 }
 
-/// Fills an empty tree in the order of the keys. Readers see the keys when it is finished.
+/// Bulk-loads an empty tree in key order. The keys become visible to readers when `finish` is
+/// called.
 pub struct Loader<'t> {
-    /// `None` once it is finished.
+    /// The batch being built, or `None` once loading has finished.
     batch: Option<Batch<'t>>,
     levels: Vec<Level>,
-    /// Keys of the next leaf, and their locations.
+    /// The keys buffered for the next leaf, in the same order as `locations`.
     keys: Keys,
     locations: Vec<Location>,
-    /// The last key of the last leaf.
+    /// The greatest key of the most recently completed leaf.
     last: Vec<u8>,
 }
 
 impl Tree {
-    /// Starts to fill the tree.
+    /// Starts bulk-loading the tree.
     ///
     /// # Panics
-    /// If it has entries.
+    /// Panics if the tree is not empty.
     pub fn load(&self) -> Loader<'_> {
         let batch = self.batch();
         assert!(batch.view().is_empty(), "only an empty tree is loaded");
@@ -99,7 +104,7 @@ impl Tree {
 }
 
 impl Loader<'_> {
-    /// Adds a key that is greater than all before.
+    /// Appends a key, which must be greater than all keys added so far.
     pub fn push(&mut self, key: &[u8], location: Location) {
         if self.locations.len() == CAPACITY {
             self.end_leaf();
@@ -108,7 +113,7 @@ impl Loader<'_> {
         self.locations.push(location);
     }
 
-    /// Adds a leaf of another tree, after all others.
+    /// Appends a leaf exported from another tree. It must sort after all leaves added so far.
     pub fn push_leaf(&mut self, leaf: StoredLeaf) {
         let StoredLeaf { separator, prefix, entries: words, heads } = leaf;
         let Some(batch) = &mut self.batch else { return };
@@ -116,7 +121,7 @@ impl Loader<'_> {
         self.push_child(0, &separator, child);
     }
 
-    /// Publishes all keys.
+    /// Completes the tree and makes all loaded keys visible to readers.
     pub fn finish(mut self) {
         self.end_leaf();
         let mut height = 0;
@@ -136,7 +141,7 @@ impl Loader<'_> {
         self.batch.take().into_iter().for_each(Batch::commit);
     }
 
-    /// Makes a leaf of the collected keys.
+    /// Builds a leaf from the buffered keys.
     fn end_leaf(&mut self) {
         let Some(last) = self.locations.len().checked_sub(1) else { return };
         let keys = std::mem::take(&mut self.keys);
@@ -155,7 +160,7 @@ impl Loader<'_> {
         });
     }
 
-    /// Adds a node to the last node of the level above. `height` is that of the node.
+    /// Appends `child`, a node of the given `height`, to the rightmost node of the level above.
     fn push_child(&mut self, height: usize, separator: &[u8], child: Child) {
         if self.levels.len() == height {
             self.levels.push(Level::default());

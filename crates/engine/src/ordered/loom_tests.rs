@@ -1,4 +1,5 @@
-//! Every order in which a reader's steps and the writer's can mix, on trees with tiny nodes.
+//! Loom tests that explore every interleaving of a reader and a writer, using trees with tiny
+//! nodes.
 //!
 //! Run with `RUSTFLAGS="--cfg loom" cargo test --release --lib loom_tests`.
 
@@ -9,7 +10,7 @@ use loom::thread;
 
 use super::*;
 
-/// Reads no record, as the keys are short enough to be known.
+/// A stand-in for the log that derives each one-byte key from its location.
 struct NoLog;
 
 impl Records for NoLog {
@@ -20,7 +21,7 @@ impl Records for NoLog {
     }
 }
 
-/// The record of `key` number `version`.
+/// Returns a fake record location that encodes `key` and `version`.
 fn location(key: u8, version: u64) -> Location {
     Location::from_bits(u64::from(key) * 10 + version)
 }
@@ -34,7 +35,8 @@ fn find(view: &View<'_>, key: u8) -> Option<u64> {
     found.map(|found| found.bits() - u64::from(key) * 10)
 }
 
-/// Runs `write` and `read` in every order, on a tree that holds `keys`, each in version 0.
+/// Runs every interleaving of `write` and `read` on a tree that initially holds version 0 of each
+/// of `keys`.
 fn explore(keys: &'static [u8], write: fn(&Tree), read: fn(&Tree)) {
     loom::model(move || {
         let tree = Arc::new(Tree::new());
@@ -111,7 +113,7 @@ fn an_abandoned_batch_is_never_seen() {
     );
 }
 
-/// What stands at the new location was written before the entry points there.
+/// Writing a relocated record must happen-before any read that observes its new location.
 #[test]
 fn a_reader_that_finds_a_moved_record_sees_it() {
     loom::model(|| {

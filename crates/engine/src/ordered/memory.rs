@@ -1,4 +1,7 @@
-//! The memory of a tree: chunks of words, which readers and the writer share.
+//! The arena that holds the nodes of a tree, shared by the readers and the writer.
+//!
+//! The arena consists of large *chunks* of 64-bit words. Each node occupies a *block* within a
+//! chunk, whose size is a whole number of four-word *allocation units*.
 //!
 //! ```text
 //!  directory ─▶ ┌─ chunk 0 ─┬─ chunk 1 ─┬─ … ─┐      a unit has 4 words. A block, the memory of a
@@ -6,9 +9,10 @@
 //!               └───────────┴───────────┴─────┘
 //! ```
 //!
-//! Each word is an atomic, and a node refers to another by the number of its first unit. So the
-//! tree needs no `unsafe`: a mistake in it could give a wrong answer, but not read foreign memory.
-//! Numbers are also half as large as pointers, and blocks have no overhead of an allocator.
+//! Every word is atomic, and nodes refer to each other by the index of their first unit instead of
+//! by pointer. The tree therefore needs no `unsafe`: a bug could produce a wrong answer, but could
+//! not read memory outside the arena. Indexes are also half the size of pointers, and blocks carry
+//! no allocator overhead.
 
 use std::hint::select_unpredictable;
 use std::sync::Arc;
@@ -18,26 +22,27 @@ use super::sync::{AtomicU64, Ordering::Relaxed};
 use crate::cpu_cache::prefetch_line;
 use crate::reclaim::{Guard, Published, pin};
 
-/// Words in a unit.
+/// Number of 64-bit words in an allocation unit.
 const UNIT: usize = 4;
-/// Maximum number of free blocks of each size that are kept for the next use. A batch of 800 random
-/// inserts copies about 90 leaves of each size.
+/// Maximum number of freed blocks of each size that are cached for reuse. For scale, a batch of 800
+/// random inserts copies about 90 leaves of each size.
 const RECENT: usize = 128;
-/// Words in a cache line.
+/// Number of 64-bit words in a cache line.
 const LINE: usize = 8;
-/// Units in the largest chunk: 512 KiB.
+/// Size of the largest chunk in allocation units (512 KiB).
 pub const CHUNK: u32 = 1 << 14;
-/// Units in the first chunk: 32 KiB. Each next one has twice as many, up to [`CHUNK`].
+/// Size of the first chunk in allocation units (32 KiB). Each subsequent chunk doubles in size, up
+/// to [`CHUNK`].
 const FIRST_CHUNK: u32 = if cfg!(loom) { PAGE / 4 } else { CHUNK >> DOUBLINGS };
 const DOUBLINGS: usize = 4;
-/// Maximum number of chunks of a use that are drained together. Their free memory cannot be used
-/// meanwhile.
+/// Maximum number of chunks per pool that are drained at a time. The limit exists because the free
+/// space in a draining chunk cannot be allocated.
 const MOST_DRAINED: usize = 256;
 
-/// Maximum number of chunks: blocks are numbered with 32 bits. A tree then has 128 GiB.
+/// Maximum number of chunks that 32-bit block addresses allow, which limits a tree to 128 GiB.
 pub const MAX_CHUNKS: usize = (u32::MAX / CHUNK) as usize;
 
-/// The memory of a node, by the number of its first unit.
+/// The address of a node in the arena: the index of its first allocation unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Block(u32);
 
@@ -53,13 +58,13 @@ impl Block {
     }
 }
 
-/// A number of words. An unused place in the directory has an empty one.
+/// A contiguous region of arena memory. Unused slots in the directory hold an empty chunk.
 type Chunk = Arc<[AtomicU64]>;
 
-/// The chunks of a tree, as readers see them.
+/// The table of a tree's chunks, published for lock-free readers.
 pub type Directory = Published<Vec<Chunk>>;
 
-/// Access to the words of all blocks.
+/// A view of the arena that resolves block addresses to their contents.
 #[derive(Clone, Copy)]
 pub struct Memory<'a>(&'a [Chunk]);
 
@@ -68,35 +73,37 @@ impl<'a> Memory<'a> {
         Memory(directory.load(guard).map_or(&[], Vec::as_slice))
     }
 
-    /// Heap size of all chunks in bytes.
+    /// Returns the total heap size of all chunks in bytes.
     pub fn bytes(self) -> usize {
         self.0.iter().map(|chunk| size_of_val(&**chunk)).sum()
     }
 
-    /// The words from the start of `block` on. They continue behind its end.
+    /// Returns the words from the start of `block` to the end of its chunk, so the slice may extend
+    /// past the block.
     #[inline]
     pub fn words(self, block: Block) -> &'a [AtomicU64] {
         &self.0[(block.0 / CHUNK) as usize][(block.0 % CHUNK) as usize * UNIT..]
     }
 }
 
-/// Loads `words` into the CPU cache, all lines at the same time.
+/// Loads `words` into the CPU cache, fetching all cache lines in parallel.
 #[inline]
 pub fn touch(words: &[AtomicU64]) {
-    // The compiler keeps atomic loads, even if the result is not used.
+    // The compiler does not optimize away atomic loads, even when their result is unused.
     words.iter().step_by(LINE).for_each(|word| _ = word.load(Relaxed));
 }
 
-/// As [`touch`], but later instructions do not wait for the words.
+/// Prefetches `words` into the CPU cache. Unlike [`touch`], this does not stall subsequent
+/// instructions.
 #[inline]
 pub fn prefetch(words: &[AtomicU64]) {
-    // Blocks do not begin with a line, so the last word may be in one more.
+    // Blocks are not aligned to cache lines, so the last word may fall in an additional line.
     for word in words.iter().step_by(LINE).chain(words.last()) {
         prefetch_line(word, || _ = word.load(Relaxed));
     }
 }
 
-/// Number of words that are less than `limit`, if they are in order.
+/// Returns how many of the sorted `words` are less than `limit`, using a branchless binary search.
 #[inline]
 pub fn count_less(words: &[AtomicU64], limit: u64) -> usize {
     let mut first = 0;
@@ -110,63 +117,65 @@ pub fn count_less(words: &[AtomicU64], limit: u64) -> usize {
     first + usize::from(words.get(first).is_some_and(|word| word.load(Relaxed) < limit))
 }
 
-/// Copies as many words as the shorter slice has.
+/// Copies words from `from` to `to`, which should have the same length.
 #[inline]
 pub fn copy(from: &[AtomicU64], to: &[AtomicU64]) {
     let (from, from_rest) = from.as_chunks::<LINE>();
     let (to, to_rest) = to.as_chunks::<LINE>();
     let copy = |(from, to): (&AtomicU64, &AtomicU64)| to.store(from.load(Relaxed), Relaxed);
-    // The compiler does not unroll a loop over atomics.
+    // Copy in fixed-size groups, because the compiler does not otherwise unroll a loop over
+    // atomics.
     from.iter().zip(to).for_each(|(from, to)| from.iter().zip(to).for_each(copy));
     from_rest.iter().zip(to_rest).for_each(copy);
 }
 
-/// Units that a block of `words` words needs.
+/// Returns the number of allocation units needed to hold `words` words.
 #[inline]
 pub fn units(words: usize) -> u32 {
     words.div_ceil(UNIT) as u32
 }
 
-/// What a chunk is for. Every search visits inner nodes. Together they are on few pages of memory,
-/// so the CPU knows where all of them are.
+/// The kind of node that a chunk holds. Every lookup visits inner nodes, so packing them into a few
+/// memory pages avoids TLB misses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Use {
     Inner,
     Leaves,
 }
 
-/// The writer's part of the memory.
+/// The allocator for tree nodes, used only by the writer.
 pub struct Arena {
     chunks: Vec<Chunk>,
     owners: Vec<Owner>,
-    /// Number of chunks that have memory.
+    /// Number of chunks currently allocated.
     in_use: usize,
-    /// Number of chunks that are drained.
+    /// Number of chunks that defragmentation is currently emptying.
     draining: usize,
     pools: [Pool; 2],
     directory: Arc<Directory>,
-    /// Whether the directory still has chunks that were removed.
+    /// Whether the published directory still lists chunks that have been removed.
     has_removed: bool,
 }
 
-/// What the writer knows of a chunk.
+/// The allocator's bookkeeping for one chunk.
 #[derive(Clone, Copy)]
 struct Owner {
     pool: Use,
-    /// Units in use.
+    /// Number of allocation units in use in the chunk.
     used: u32,
-    /// Whether the chunk is being emptied: no new block is taken from it.
+    /// Whether defragmentation is emptying the chunk, which excludes it from new allocations.
     is_drained: bool,
 }
 
-/// The chunks of one use.
+/// The allocator state for one kind of node, either leaves or inner nodes.
 struct Pool {
     pages: Pages,
-    /// Number of chunks.
+    /// Number of chunks in the pool.
     chunks: usize,
-    /// Freed blocks by size, which are taken first: they are in the CPU cache, and found at once.
+    /// Recently freed blocks, indexed by size. They are reused first because they need no search
+    /// and are likely still in the CPU cache.
     recent: Vec<Vec<Block>>,
-    /// An empty chunk that is kept.
+    /// The index of an empty chunk that is kept for reuse instead of being released.
     spare: Option<usize>,
 }
 
@@ -201,25 +210,26 @@ impl Arena {
         Memory(&self.chunks)
     }
 
-    /// Number of chunks in use, at most [`MAX_CHUNKS`].
+    /// Returns the number of allocated chunks, which is at most [`MAX_CHUNKS`].
     #[inline]
     pub fn chunks_in_use(&self) -> usize {
         self.in_use
     }
 
-    /// Number of units in use, including blocks that are kept for the next use, and of free ones.
+    /// Returns the numbers of used and free allocation units. Blocks cached for reuse count as
+    /// used.
     pub fn units(&self) -> (u64, u64) {
         let used: u64 = self.owners.iter().map(|owner| u64::from(owner.used)).sum();
         let all: u64 = (0..self.chunks.len()).map(|chunk| u64::from(self.size(chunk))).sum();
         (used, all - used)
     }
 
-    /// Units of a chunk. 0 if it was removed.
+    /// Returns the size of a chunk in allocation units, or 0 if it has been removed.
     fn size(&self, chunk: usize) -> u32 {
         (self.chunks[chunk].len() / UNIT) as u32
     }
 
-    /// Units in use.
+    /// Returns the number of allocation units in use, excluding blocks cached for reuse.
     #[cfg(test)]
     pub fn used(&self) -> u64 {
         let used: u64 = self.owners.iter().map(|owner| u64::from(owner.used)).sum();
@@ -227,7 +237,7 @@ impl Arena {
         used - recent.map(|(units, blocks)| (units * blocks.len()) as u64).sum::<u64>()
     }
 
-    /// A block of `units` units, with any content.
+    /// Allocates a block of the given number of units. Its initial contents are unspecified.
     #[inline]
     pub fn take(&mut self, pool: Use, units: u32) -> Block {
         let recent = self.pools[pool as usize].recent.get_mut(units as usize);
@@ -253,7 +263,7 @@ impl Arena {
         }
     }
 
-    /// Copies a block to a new one.
+    /// Allocates a new block and copies `block` into it.
     pub fn duplicate(&mut self, pool: Use, block: Block, units: u32) -> Block {
         let new = self.take(pool, units);
         let length = units as usize * UNIT;
@@ -262,7 +272,7 @@ impl Arena {
         new
     }
 
-    /// Frees a block that no reader can see.
+    /// Frees a block. The caller must ensure that no reader can still access it.
     #[inline]
     pub fn free(&mut self, block: Block, units: u32) {
         let Owner { pool, is_drained, .. } = self.owners[(block.0 / CHUNK) as usize];
@@ -272,7 +282,8 @@ impl Arena {
         }
     }
 
-    /// Gives the recently freed blocks to any size. Otherwise a few could keep many chunks.
+    /// Empties the per-size caches of freed blocks. Otherwise a few cached blocks could prevent
+    /// many chunks from being released.
     pub fn release_recent(&mut self) {
         for pool in 0..self.pools.len() {
             for units in 0..=PAGE {
@@ -284,24 +295,27 @@ impl Arena {
         self.publish_removed();
     }
 
-    /// Whether some chunks are drained.
+    /// Returns whether defragmentation is currently emptying any chunks.
     pub fn is_draining(&self) -> bool {
         self.draining > 0
     }
 
-    /// Whether the chunk of a block is drained.
+    /// Returns whether `block` is in a chunk that defragmentation is emptying.
     #[inline]
     pub fn is_drained(&self, block: Block) -> bool {
         self.owners[(block.0 / CHUNK) as usize].is_drained
     }
 
-    /// Starts to drain the chunks with the smallest share of used units, as many as the others have
-    /// room for. From then on, no new block is taken from the drained chunks, and each is removed
-    /// once all of its blocks are free. Never drains the chunk of the block `kept`. Must not be
-    /// called while chunks are drained.
+    /// Marks the most sparsely used chunks for draining, as many as the remaining chunks can
+    /// absorb.
+    ///
+    /// No new blocks are allocated from a draining chunk, and it is released once all of its blocks
+    /// are free. The chunk that contains `kept` is never selected. Must not be called while a
+    /// previous drain is in progress.
     pub fn drain(&mut self, kept: Option<Block>) {
         debug_assert!(!self.is_draining());
-        // Blocks that are kept for the next use may be in the chunks to drain.
+        // Empty the caches of freed blocks first, because they may point into the chunks about to
+        // be drained.
         self.release_recent();
         let kept = kept.map(|block| (block.0 / CHUNK) as usize);
         for pool in [Use::Inner, Use::Leaves] {
@@ -329,7 +343,8 @@ impl Arena {
             let used = self.owners[chunk].used;
             room -= u64::from(size - used);
             moved += u64::from(used);
-            // Uses only three quarters of the room, because some gaps are too small for a block.
+            // Count on only three quarters of the free space, because some gaps are too small to
+            // hold a block.
             if moved > room / 4 * 3 {
                 break;
             }
@@ -377,7 +392,7 @@ impl Arena {
         let chunk: Chunk = (0..words).map(|_| AtomicU64::new(0)).collect();
         let unused = self.chunks.iter().position(|chunk| chunk.is_empty());
         let number = unused.unwrap_or(self.chunks.len());
-        // Changes are refused long before, see `room`.
+        // The capacity checks reject writes long before this limit is reached.
         assert!(number < MAX_CHUNKS, "a tree has at most 128 GiB");
         self.in_use += 1;
         if number == self.chunks.len() {
@@ -396,8 +411,8 @@ impl Arena {
         self.has_removed = true;
     }
 
-    /// Takes removed chunks out of the directory. Their memory is free when their last readers have
-    /// left. Done for many chunks at once, because it copies the directory.
+    /// Publishes a directory without the removed chunks, whose memory is freed once the current
+    /// readers finish. Removals are batched because publishing copies the directory.
     #[inline]
     pub fn publish_removed(&mut self) {
         if self.has_removed {

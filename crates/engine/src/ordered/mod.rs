@@ -1,5 +1,10 @@
-//! An index that keeps keys in order: a B+-tree from keys to the [`Location`]s of their records. It
-//! contains no keys, only what distinguishes them.
+//! The ordered index: a copy-on-write B+-tree that maps keys to the [`Location`]s of their records.
+//!
+//! Keeping every key in memory would be expensive, so the tree stores only enough of each key to
+//! distinguish it from its neighbours. A leaf stores the prefix that its keys share, and each entry
+//! stores a *tag*, which is the next three bytes of its key. For example, in a leaf with the prefix
+//! `user:`, the key `user:12345` has the tag `123`. A lookup finds the entries with a matching tag,
+//! and then compares the full keys in the log.
 //!
 //! ```text
 //!              root ── published as a whole with each batch
@@ -11,30 +16,31 @@
 //!     └──────┘      └──────┘
 //! ```
 //!
-//! | file | idea |
+//! | module | purpose |
 //! |---|---|
-//! | [`pages`], [`memory`] | memory for nodes, without pointers |
-//! | [`header`], [`bytes`] | the first word of a node; keys as words |
-//! | [`leaf`], [`entries`] | entries, their prefix and tags; a leaf being rebuilt |
-//! | [`head`], `elements` | more of the keys of collections; ranks of the elements in blocks |
-//! | [`inner`], [`separators`], [`branch`] | children and what divides them; a node being rebuilt |
-//! | [`view`], [`cursor`] | reads of one version |
-//! | [`writer`], [`insert`], [`remove`] | building the next version |
-//! | [`way`] | what a search remembers for the change that follows |
-//! | [`garbage`] | freeing old versions; snapshots |
-//! | [`gather`] | moving nodes together, so that memory can be returned |
-//! | [`together`] | publishing batches of several indexes at one moment |
-//! | [`load`] | leaves as a checkpoint has them |
-//! | [`room`] | how many keys a tree can still take |
+//! | [`pages`], [`memory`] | allocates and addresses nodes without pointers |
+//! | [`header`], [`bytes`] | node headers; packing keys into 64-bit words |
+//! | [`leaf`], [`entries`] | leaves, and the editable copy used to rebuild one |
+//! | [`head`], `elements` | longer key fragments for collections; lookup by element rank |
+//! | [`inner`], [`separators`], [`branch`] | inner nodes, their separator keys, and editable copies |
+//! | [`view`], [`cursor`] | lookups and iteration in one version of the tree |
+//! | [`writer`], [`insert`], [`remove`] | builds the next version |
+//! | [`way`] | remembers a search path to speed up the write that follows |
+//! | [`garbage`] | reclaims old versions and tracks snapshots |
+//! | [`gather`] | defragments node memory so that it can be released |
+//! | [`together`] | commits batches to several indexes atomically |
+//! | [`load`] | exports and bulk-loads leaves for checkpoints |
+//! | [`room`] | tracks the remaining capacity of a tree |
 //!
 //! # Concurrency
-//! Readers pin, load the root, and see that version without a lock. Writers take turns with a
-//! mutex. A [`Batch`] copies the nodes that it changes, and publishes all of them with one store of
-//! the new root.
+//! Readers take no lock: they pin the epoch, load the root, and see that version of the tree.
+//! Writers are serialized by a mutex. A [`Batch`] copies the nodes that it modifies, and publishes
+//! all of them with a single atomic store of the new root.
 //!
-//! Compaction changes locations, not keys. [`Tree::relocate`] stores them in the published leaves,
-//! one word each, so that all versions that share a leaf see them. It holds the mutex of the
-//! writers, so no batch can copy a leaf meanwhile and lose the change.
+//! Compaction moves records without changing their keys. [`Tree::relocate`] writes the new location
+//! directly into the published leaf with one atomic store, so every version that shares the leaf
+//! sees it. It holds the writer mutex, because a concurrent batch could otherwise copy the leaf and
+//! lose the update.
 
 mod branch;
 mod bytes;
@@ -89,34 +95,35 @@ pub use crate::ids::Location;
 use crate::reclaim::Published;
 pub use crate::reclaim::{Guard, pin};
 
-/// Access to the keys in the log.
+/// Gives the tree access to the full keys, which are stored only in the log.
 pub trait Records {
     type Error;
 
-    /// Passes the key of the record at `location` to `read`.
+    /// Calls `read` with the key of the record at `location`.
     ///
     /// # Errors
-    /// If the record cannot be read.
+    /// Fails if the record cannot be read.
     fn with_key<T>(&self, location: Location, read: impl Fn(&[u8]) -> T) -> Result<T, Self::Error>;
 
-    /// Announces that the keys of these records are read next.
+    /// Hints that the keys of these records are about to be read, so that they can be prefetched.
     fn announce(&self, _locations: impl Iterator<Item = Location>) {}
 
     /// Compares the key of the record at `location` with `key`.
     ///
     /// # Errors
-    /// If the record cannot be read.
+    /// Fails if the record cannot be read.
     fn compare(&self, location: Location, key: &[u8]) -> Result<cmp::Ordering, Self::Error> {
         self.with_key(location, |found| found.cmp(key))
     }
 }
 
-/// An ordered index. It holds up to 2³² - 1 keys. When 31/32 of these are used, writes that add
-/// keys are refused, see [`room`].
+/// An ordered index of up to 2³² - 1 keys. Once it reaches 31/32 of that capacity, writes that add
+/// keys are rejected; see [`room`].
 pub struct Tree {
-    /// The block of the published root, plus one. 0 if nothing was published.
+    /// The block address of the published root plus one, or 0 if no root has been published yet.
     root: AtomicU64,
-    /// What readers see instead of the published root until the gate of a batch is open.
+    /// The previous root, which readers keep seeing until an atomic commit across several trees
+    /// completes.
     held: Published<Held>,
     directory: Arc<Directory>,
     snapshots: Arc<Snapshots>,
@@ -148,11 +155,12 @@ impl Tree {
         Tree { root, held, directory, snapshots, room, writer }
     }
 
-    /// The current version. It lasts as long as `guard`, which should be short.
+    /// Returns a view of the current version. The view is valid for the lifetime of `guard`, which
+    /// should be held only briefly.
     #[inline]
     pub fn view<'g>(&'g self, guard: &'g Guard) -> View<'g> {
-        // The root first: the chunks that it needs were published before it, and so was what holds
-        // it back.
+        // Load the root first. The chunk directory and `held` are published before the root, so the
+        // loads below see values that are at least as recent.
         let root = self.root.load(Ordering::Acquire);
         let held = self.held.load(guard).and_then(Held::root);
         let memory = Memory::load(&self.directory, guard);
@@ -164,65 +172,71 @@ impl Tree {
         View { memory, root }
     }
 
-    /// Keeps the current version. Delays the freeing of the nodes that it contains, and no others.
+    /// Takes a snapshot of the current version. The snapshot delays reclamation only for the nodes
+    /// that it contains.
     pub fn snapshot(&self) -> Snapshot<'_> {
         Snapshot { tree: self, kept: self.keep() }
     }
 
-    /// As [`snapshot`](Tree::snapshot), until the result is passed to [`release`](Tree::release).
+    /// Retains the current version like [`snapshot`](Tree::snapshot), but without borrowing the
+    /// tree. The caller must pass the result to [`release`](Tree::release).
     pub fn keep(&self) -> KeptVersion {
         let guard = pin();
         let root = self.view(&guard).root;
         KeptVersion { root, number: self.snapshots.hold(root) }
     }
 
-    /// Frees a version that no reader uses any more.
+    /// Releases a retained version so that its nodes can be freed. No reader may still be using it.
     pub fn release(&self, kept: &KeptVersion) {
         self.snapshots.release(kept.number);
     }
 
-    /// A version that is kept.
+    /// Returns a view of a previously retained version.
     pub fn view_of<'g>(&'g self, kept: &KeptVersion, guard: &'g Guard) -> View<'g> {
         View { memory: Memory::load(&self.directory, guard), root: kept.root }
     }
 
-    /// Starts a batch. Waits for the current writer.
+    /// Starts a write batch, blocking until any other batch has finished.
     pub fn batch(&self) -> Batch<'_> {
         let mut writer = self.writer();
         writer.root.version = Version(writer.root.version.0 + 1);
         Batch { tree: self, writer }
     }
 
-    /// Replaces location `old` of `key` by `new` in the current version and in all snapshots. False
-    /// if the current version does not have it. Reads no record.
+    /// Changes the location of `key` from `old` to `new` in the current version and in all
+    /// snapshots, without reading the log. Returns `false` if the current version has no such
+    /// entry.
     pub fn relocate(&self, key: &[u8], old: Location, new: Location) -> bool {
         self.batch().relocate(key, old, new)
     }
 
-    /// Number of keys that new writes may add.
+    /// Returns the number of keys that new writes may still add.
     #[inline]
     pub fn room(&self) -> u64 {
         self.room.for_writes()
     }
 
-    /// Whether the tree can take no key, because even the reserve that writes leave is used up.
-    /// This may end without removes, when the memory of old nodes is freed.
+    /// Returns whether the tree has exhausted its capacity, including the reserve that ordinary
+    /// writes may not use. A full tree can recover without any removals once obsolete nodes are
+    /// freed.
     pub fn is_full(&self) -> bool {
         self.room.is_used_up()
     }
 
-    /// Whether the tree has the maximum number of keys.
+    /// Returns whether the tree holds the maximum number of keys.
     pub fn has_all_keys(&self) -> bool {
         self.room.is_maximum(self.view(&pin()).len())
     }
 
-    /// Heap size in bytes, including nodes that wait to be freed. Does not wait for a writer.
+    /// Returns the heap usage in bytes, including nodes awaiting reclamation. Does not take the
+    /// writer lock.
     pub fn bytes(&self) -> usize {
         Memory::load(&self.directory, &pin()).bytes()
     }
 
-    /// Frees up to `budget` old nodes. For an idle store, as batches free them otherwise. Returns
-    /// whether the budget was used up, so that more nodes may be left.
+    /// Frees up to `budget` obsolete nodes. Commits normally do this, so it is needed only while
+    /// the store is idle. Returns `true` if the budget was exhausted, in which case more nodes may
+    /// remain.
     pub fn collect(&self, budget: usize) -> bool {
         let writer = &mut *self.writer();
         let version = writer.root.version;
@@ -237,31 +251,33 @@ impl Tree {
     }
 }
 
-/// Changes that readers see at the same moment, when the batch is committed. If it is dropped
-/// instead, nothing has changed.
+/// A set of changes that become visible atomically on commit. Dropping the batch without committing
+/// rolls them back.
 pub struct Batch<'t> {
     tree: &'t Tree,
     writer: MutexGuard<'t, Writer>,
 }
 
 impl Batch<'_> {
-    /// Tries `way` first for the next change. A wrong way only costs time.
+    /// Supplies a search path to try first for the next change. An incorrect hint costs time but
+    /// does not affect correctness.
     #[inline]
     pub fn suggest(&mut self, way: Way) {
         self.writer.suggested = way;
     }
 
-    /// Starts to load the leaf at the end of `way` into the CPU cache, for a later change.
+    /// Prefetches the leaf that `way` leads to into the CPU cache, in preparation for a later
+    /// change.
     #[inline]
     pub fn prefetch(&self, way: Way) {
         self.writer.view().prefetch(way);
     }
 
-    /// Sets the location of the record of `key`. Returns the previous one.
+    /// Inserts or updates the entry for `key`, and returns its previous location.
     ///
     /// # Errors
-    /// If a record that is compared cannot be read. The batch is unchanged then and remains usable.
-    /// The same holds for the other changes.
+    /// Fails if a record needed for a key comparison cannot be read. As with the other mutating
+    /// methods, a failure leaves the batch unchanged and usable.
     pub fn insert<R: Records>(
         &mut self,
         key: &[u8],
@@ -280,14 +296,14 @@ impl Batch<'_> {
         self.writer.remove(key, records)
     }
 
-    /// Changes the location of `key` from `old` to `new`. Returns false if its record is not at
-    /// `old`. Reads no record.
+    /// Changes the location of `key` from `old` to `new` without reading the log. Returns `false`
+    /// if the key's record is not at `old`.
     pub fn replace_record(&mut self, key: &[u8], old: Location, new: impl Into<Target>) -> bool {
         self.writer.replace_record(key, old, new.into())
     }
 
-    /// As [`replace_record`](Batch::replace_record), for a tree without readers. Copies no nodes if only
-    /// the location changes.
+    /// Works like [`replace_record`](Batch::replace_record), but updates the leaf in place if only
+    /// the location changes. The tree must have no readers.
     pub fn overwrite(&mut self, key: &[u8], old: Location, new: Target) -> bool {
         let Some(leaf) = self.view().leaf_of(key) else { return false };
         let Some(at) = leaf.find(key, old) else { return false };
@@ -299,12 +315,13 @@ impl Batch<'_> {
         true
     }
 
-    /// Removes `key` if its record is at `location`. Returns whether it was. Reads no record.
+    /// Removes `key` if its record is at `location`, without reading the log. Returns whether the
+    /// key was removed.
     pub fn remove_record(&mut self, key: &[u8], location: Location) -> bool {
         self.writer.remove_record(key, location)
     }
 
-    /// Removes all keys in a range, in O(log n). Returns their number.
+    /// Removes all keys in `range` in O(log n) time, and returns how many were removed.
     pub fn remove_range<'k, R: Records>(
         &mut self,
         range: impl RangeBounds<&'k [u8]>,
@@ -322,7 +339,8 @@ impl Batch<'_> {
         self.writer.remove_ranks(all);
     }
 
-    /// As [`Tree::relocate`]. Takes effect at once, whatever becomes of the batch.
+    /// Updates the location of a moved record, like [`Tree::relocate`]. The update takes effect
+    /// immediately, even if the batch is later rolled back.
     pub fn relocate(&self, key: &[u8], old: Location, new: Location) -> bool {
         let writer = &*self.writer;
         let memory = writer.arena.memory();
@@ -332,32 +350,33 @@ impl Batch<'_> {
             let entry = leaf.and_then(|leaf| leaf.find(key, old).map(|at| (leaf, at)));
             entry.map(|(leaf, at)| leaf.move_to(at, new)).is_some()
         };
-        // Snapshots come last, because they may share the leaf.
+        // Update the snapshots last. They may share the leaf with the current version, whose lookup
+        // would then no longer find `old`.
         let is_found = relocate(writer.published.0) | changed.is_some_and(relocate);
         self.tree.snapshots.roots().into_iter().for_each(|root| _ = relocate(root));
         is_found
     }
 
-    /// Whether the tree with the changes of this batch can take no further key.
+    /// Returns whether the tree is full, counting this batch's uncommitted changes.
     #[inline]
     pub fn is_full(&self) -> bool {
         let chunks = self.writer.arena.chunks_in_use();
         self.tree.room.is_exceeded_by(self.view().len(), chunks)
     }
 
-    /// The tree with the changes of this batch.
+    /// Returns a view of the tree that includes this batch's uncommitted changes.
     pub fn view(&self) -> View<'_> {
         self.writer.view()
     }
 
-    /// Publishes the changes.
+    /// Atomically makes the batch's changes visible to readers.
     pub fn commit(mut self) {
         if self.publish() {
             self.free_replaced();
         }
     }
 
-    /// Publishes the changes, if there are any.
+    /// Publishes the new root. Returns `false` if the batch made no changes.
     fn publish(&mut self) -> bool {
         let writer = &mut *self.writer;
         let root = writer.root;
@@ -400,13 +419,13 @@ impl Drop for Batch<'_> {
     }
 }
 
-/// A version that is kept until this is dropped, however long that takes.
+/// A point-in-time version of the tree, which remains readable until it is dropped.
 pub struct Snapshot<'t> {
     tree: &'t Tree,
     kept: KeptVersion,
 }
 
-/// A version that is kept until it is released.
+/// A handle that keeps a version of the tree readable until it is explicitly released.
 #[derive(Debug)]
 pub struct KeptVersion {
     root: Root,

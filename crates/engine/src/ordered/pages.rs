@@ -1,4 +1,7 @@
-//! Finds free memory for nodes of any size.
+//! A first-fit bitmap allocator for variable-sized nodes.
+//!
+//! Each page has a bitmap of its free units. A binary tree over the pages records the longest free
+//! run in each subtree, so a page with enough space can be found without scanning.
 //!
 //! ```text
 //!  page      128 units, one bit each: 1 is free
@@ -9,23 +12,24 @@
 //!              5   0   9   2    ◀── one value a page
 //! ```
 //!
-//! A request takes the first run that is long enough. So the used memory gathers at low addresses,
-//! and the rest can be returned to the operating system.
+//! An allocation takes the first run that is long enough. Live blocks therefore cluster at low
+//! addresses, and the remaining memory can be returned to the operating system.
 
-/// Units in a page. A node of more units gets memory of its own.
+/// Number of allocation units in a page. A node larger than this gets a dedicated chunk.
 pub const PAGE: u32 = u128::BITS;
 
-/// The free units of an arena.
+/// Tracks which allocation units of an arena are free.
 #[derive(Default)]
 pub struct Pages {
     free: Vec<u128>,
-    /// A binary tree of maxima: the children of `i` are `2 i` and `2 i + 1`.
+    /// An implicit binary tree that stores the longest free run in each subtree of pages. The
+    /// children of node `i` are `2 * i` and `2 * i + 1`.
     longest: Vec<u8>,
 }
 
 impl Pages {
-    /// Takes `units` adjacent units. Returns the number of the first one, or `None` if no page has
-    /// such a run.
+    /// Allocates `units` contiguous units and returns the index of the first, or `None` if no page
+    /// has a long enough free run.
     pub fn take(&mut self, units: u32) -> Option<u32> {
         let width = self.longest.len() / 2;
         if self.longest.get(1).is_none_or(|longest| u32::from(*longest) < units) {
@@ -42,7 +46,8 @@ impl Pages {
         Some(page as u32 * PAGE + first)
     }
 
-    /// Makes units available. They may be new, and span several pages.
+    /// Marks a range of units as free. The range may be newly added memory and may span several
+    /// pages.
     pub fn give(&mut self, first: u32, units: u32) {
         let end = first + units;
         let mut first = first;
@@ -57,7 +62,7 @@ impl Pages {
         }
     }
 
-    /// Makes free units unavailable, because their memory is returned now or later.
+    /// Excludes a range of units from allocation because its memory is going to be released.
     pub fn withdraw(&mut self, first: u32, units: u32) {
         for page in first / PAGE..(first + units).div_ceil(PAGE) {
             self.set(page as usize, 0);
@@ -96,12 +101,12 @@ impl Pages {
     }
 }
 
-/// The lowest `units` bits.
+/// Returns a mask with the lowest `units` bits set.
 fn run(units: u32) -> u128 {
     u128::MAX >> (PAGE - units)
 }
 
-/// The bits at which a run of at least `units` ones starts.
+/// Returns a mask of the positions in `free` where a run of at least `units` set bits starts.
 fn starts(mut free: u128, units: u32) -> u128 {
     let mut length = 1;
     while length < units {
@@ -112,9 +117,9 @@ fn starts(mut free: u128, units: u32) -> u128 {
     free
 }
 
-/// Length of the longest run of ones.
+/// Returns the length of the longest run of set bits.
 fn longest_run(free: u128) -> u8 {
-    // doubled[i] has a bit at each start of a run of 2^i ones.
+    // `doubled[i]` marks every position where a run of 2^i set bits starts.
     let mut doubled = [free; 8];
     let mut steps = 0;
     while steps < 7 {

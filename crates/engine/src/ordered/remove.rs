@@ -1,4 +1,4 @@
-//! Removes keys, and merges nodes that became small.
+//! Removes keys from the tree and merges underfull nodes.
 
 use std::ops::Range;
 
@@ -10,31 +10,34 @@ use super::leaf::{CAPACITY, Leaf, Place};
 use super::writer::{Step, Writer};
 use crate::ids::Location;
 
-/// A leaf with fewer entries is merged with a neighbor, if both fit into a leaf with room to grow.
+/// A leaf with fewer than this many entries is merged with a neighbor, provided that the merged
+/// leaf has room to grow.
 const FEW_ENTRIES: usize = CAPACITY / 4;
 const MERGED_ENTRIES: usize = CAPACITY * 3 / 4;
-/// The same limits for the children of an inner node.
+/// An inner node with fewer than this many children is merged with a neighbor, provided that the
+/// merged node has room to grow.
 const FEW_CHILDREN: usize = if FANOUT < 8 { 2 } else { FANOUT / 4 };
 const MERGED_CHILDREN: usize = FANOUT * 3 / 4;
-/// After a remove, a leaf is merged only if its number of entries is a multiple of this. Ties
-/// between entries can forbid a merge, and to try it after each remove would take too long.
+/// After a removal, a merge is attempted only if the leaf's entry count is a multiple of this
+/// value. Tag collisions can rule out a merge, and retrying after every removal would be too slow.
 const MERGE_INTERVAL: usize = 4;
 
-/// The size below which a node of this height is small, and the maximum size of a merged one.
+/// Returns the size below which a node of this height is underfull, and the maximum size of a
+/// merged node.
 fn limits(height: u8) -> (usize, usize) {
     if height == 0 { (FEW_ENTRIES, MERGED_ENTRIES) } else { (FEW_CHILDREN, MERGED_CHILDREN) }
 }
 
-/// Number of entries of a leaf, or of children of an inner node.
+/// Returns the number of entries in a leaf, or the number of children of an inner node.
 fn node_size(node: Child, height: u8) -> usize {
     if height == 0 { node.entries as usize } else { node.size as usize }
 }
 
 impl Writer {
-    /// Removes `key`. Returns its location.
+    /// Removes `key` and returns the location of its record.
     ///
     /// # Errors
-    /// If a record cannot be read. Nothing is changed then.
+    /// Fails if a record cannot be read, in which case the tree is unchanged.
     pub fn remove<R: Records>(
         &mut self,
         key: &[u8],
@@ -48,13 +51,13 @@ impl Writer {
         Ok(Some(location))
     }
 
-    /// Removes `key` if its record is at `location`. Returns whether it was.
+    /// Removes `key` if its record is at `location`, and returns whether it was removed.
     pub fn remove_record(&mut self, key: &[u8], location: Location) -> bool {
         let found = self.descend_to_record(key, location);
         found.map(|(leaf, at)| self.remove_at(leaf, at)).is_some()
     }
 
-    /// Removes an entry of the leaf at the end of the path.
+    /// Removes entry `at` from the leaf at the end of the current search path.
     fn remove_at(&mut self, leaf: Child, at: usize) {
         let left = leaf.entries as usize - 1;
         if left.is_multiple_of(MERGE_INTERVAL) && (left == 0 || self.can_merge_leaf(leaf, left)) {
@@ -65,14 +68,14 @@ impl Writer {
         }
     }
 
-    /// `left` is the number of entries that remain in the leaf.
+    /// Returns whether `leaf` can be merged with a neighbor once only `left` entries remain in it.
     fn can_merge_leaf(&self, leaf: Child, left: usize) -> bool {
         let has_heads = Leaf::load(self.arena.memory(), leaf).has_heads();
         (!has_heads || left < FEW_ENTRIES / 2) && self.can_merge(left, 0)
     }
 
-    /// Whether the node at the end of the path can be merged with a neighbor: it is small, and the
-    /// neighbor is not large. `size` is its number of entries or children.
+    /// Returns whether the node at the end of the search path is underfull and has a neighbor small
+    /// enough to merge with. `size` is the node's number of entries or children.
     fn can_merge(&self, size: usize, height: u8) -> bool {
         let (few, most) = limits(height);
         let Some(&Step { node, at }) = self.path.last().filter(|_| size < few) else {
@@ -84,8 +87,8 @@ impl Writer {
         neighbors.any(|other| size + node_size(parent.child(other), height) <= most)
     }
 
-    /// Removes an entry from a leaf that becomes empty or can be merged. Rebuilds its parent, and
-    /// further nodes above as long as they become empty or can be merged.
+    /// Removes an entry from a leaf that will become empty or mergeable. Rebuilds the parent, and
+    /// continues upwards while ancestors also become empty or mergeable.
     fn shrink(&mut self, leaf: Child, at: usize) {
         let mut entries = self.take_leaf(leaf);
         entries.remove(at..at + 1);
@@ -113,8 +116,8 @@ impl Writer {
         self.collapse();
     }
 
-    /// Removes the entries with these ranks. Costs the same for any number of entries: their nodes
-    /// are freed later.
+    /// Removes the entries in a range of ranks. The cost does not depend on the size of the range,
+    /// because the nodes are freed later.
     pub fn remove_ranks(&mut self, ranks: Range<u64>) {
         let Some(top) = self.root.top else { return };
         let ranks = ranks.start as u32..ranks.end.min(top.entries.into()) as u32;
@@ -124,7 +127,8 @@ impl Writer {
         }
     }
 
-    /// Removes a part of a subtree. Returns the rest.
+    /// Removes a range of ranks from a subtree. Returns the remaining subtree, or `None` if it is
+    /// now empty.
     fn cut(&mut self, child: Child, height: u8, ranks: Range<u32>) -> Option<Child> {
         if ranks.start == 0 && ranks.end == child.entries {
             self.garbage.retire_tree(child, height, self.root.version);
@@ -157,7 +161,8 @@ impl Writer {
         if !emptied.is_empty() {
             all.remove(emptied);
         }
-        // The remains of a child at each end of the range are neighbors now.
+        // The partly emptied children at the two ends of the range are now adjacent, so try to
+        // merge them.
         let first = first.unwrap_or(0);
         for at in [first + 1, first] {
             if at < all.len() {
@@ -167,7 +172,8 @@ impl Writer {
         Some(self.store_branch(&all, height))
     }
 
-    /// Merges child `at` with a neighbor if it is small. `height` is that of the children.
+    /// Merges child `at` with a neighbor if either is underfull. `height` is the height of the
+    /// children.
     fn merge_around(&mut self, all: &mut Branch, at: usize, height: u8) {
         let is_merged = at + 1 < all.len() && self.merge(all, at, height);
         if !is_merged && at > 0 {
@@ -175,7 +181,8 @@ impl Writer {
         }
     }
 
-    /// Merges child `at` and the next one if one of them is small, and the other not large.
+    /// Merges children `at` and `at + 1` if one is underfull and the result is not too large.
+    /// Returns whether they were merged.
     fn merge(&mut self, all: &mut Branch, at: usize, height: u8) -> bool {
         let left = all.children[at];
         let right = all.children[at + 1];
@@ -188,7 +195,8 @@ impl Writer {
         let merged = if height == 0 {
             let mut merged = Entries::of(Leaf::load(self.arena.memory(), left));
             merged.append(Entries::of(Leaf::load(self.arena.memory(), right)));
-            // Searches would read records, which they did not before.
+            // Skip the merge if tag collisions would force lookups to read additional records, or
+            // if the leaf would be too full.
             if merged.has_many_ties() || merged.len() > merged.capacity() * 3 / 4 {
                 return false;
             }
@@ -204,7 +212,7 @@ impl Writer {
         true
     }
 
-    /// Removes roots with a single child.
+    /// Reduces the height of the tree while the root has only one child.
     fn collapse(&mut self) {
         while let Some(top) = self.root.top
             && top.size == 1

@@ -1,4 +1,5 @@
-//! How many keys a tree can still take: its nodes count keys and number memory with 32 bits.
+//! Tracks the remaining capacity of a tree, which is limited because nodes use 32-bit key counts
+//! and block addresses.
 //!
 //! ```text
 //!  0 ───────────────── keys, and memory ────────────────▶ │ reserve │ end
@@ -6,9 +7,9 @@
 //!       recovery, and what was logged before, up to here ───────────┘
 //! ```
 //!
-//! A write must be refused before it is logged. At that moment, the tree lacks the writes that are
-//! logged but not applied. The reserve has room for these, and for the copies of nodes that removes
-//! need.
+//! A write can be rejected only before it is logged, and at that point the tree does not yet
+//! include earlier writes that are logged but not applied. Part of the capacity is therefore
+//! reserved for those writes, and for the node copies that removals need.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -18,19 +19,19 @@ use super::memory::MAX_CHUNKS;
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     pub keys: u64,
-    /// Number of chunks of memory.
+    /// Maximum number of memory chunks in the tree's arena.
     pub chunks: usize,
 }
 
 impl Limits {
     pub const MAX: Limits = Limits { keys: u32::MAX as u64, chunks: MAX_CHUNKS };
 
-    /// Number of keys that no new write may use.
+    /// Returns the capacity, in keys, that is held in reserve and unavailable to new writes.
     fn reserve(self) -> u64 {
         self.keys / 32
     }
 
-    /// Number of keys that a tree of this size can take, including the reserve.
+    /// Returns how many more keys a tree of the given size can hold, including the reserve.
     fn left(self, keys: u64, chunks: usize) -> u64 {
         let left = self.keys.saturating_sub(keys);
         let free = self.chunks.saturating_sub(chunks);
@@ -44,11 +45,11 @@ impl Limits {
     }
 }
 
-/// The number of keys that a tree can still take. Can be read without the lock of the writers.
+/// The remaining capacity of a tree, readable without taking the writer lock.
 #[derive(Debug)]
 pub struct Room {
     limits: Limits,
-    /// Number of keys that the published version can take, including the reserve.
+    /// How many more keys the published version can hold, including the reserve.
     left: AtomicU64,
 }
 
@@ -61,29 +62,29 @@ impl Room {
         Room { limits, left: AtomicU64::new(limits.keys) }
     }
 
-    /// Number of keys that new writes may add.
+    /// Returns the number of keys that new writes may still add, which excludes the reserve.
     #[inline]
     pub fn for_writes(&self) -> u64 {
         self.left.load(Ordering::Relaxed).saturating_sub(self.limits.reserve())
     }
 
-    /// Whether the published version can take no key, not even in the reserve.
+    /// Returns whether the published version has no capacity left, even in the reserve.
     pub fn is_used_up(&self) -> bool {
         self.left.load(Ordering::Relaxed) == 0
     }
 
-    /// Whether a version of this size can take no key, not even in the reserve.
+    /// Returns whether a tree of the given size would have no capacity left, even in the reserve.
     #[inline]
     pub fn is_exceeded_by(&self, keys: u64, chunks: usize) -> bool {
         self.limits.left(keys, chunks) == 0
     }
 
-    /// Whether a tree with so many keys has the maximum number.
+    /// Returns whether `keys` has reached the maximum number of keys in a tree.
     pub fn is_maximum(&self, keys: u64) -> bool {
         keys >= self.limits.keys
     }
 
-    /// Sets the size of the published version.
+    /// Recomputes the remaining capacity from the size of the published version.
     #[inline]
     pub fn update(&self, keys: u64, chunks: usize) {
         self.left.store(self.limits.left(keys, chunks), Ordering::Relaxed);
@@ -92,11 +93,11 @@ impl Room {
 
 #[cfg(test)]
 thread_local! {
-    /// The limits of the trees that this thread creates.
+    /// The size limits applied to trees created on this thread.
     static TEST_LIMITS: std::cell::Cell<Limits> = const { std::cell::Cell::new(Limits::MAX) };
 }
 
-/// Calls `run`. The trees that this thread creates meanwhile have these limits.
+/// Calls `run`, applying `limits` to every tree that this thread creates during the call.
 #[cfg(test)]
 pub fn with_limits<R>(limits: Limits, run: impl FnOnce() -> R) -> R {
     TEST_LIMITS.set(limits);

@@ -1,4 +1,4 @@
-//! The separators of an inner node, in a block of their own.
+//! The separator keys of an inner node, stored in their own block.
 //!
 //! ```text
 //!  ┌────────┬─────────┬────────┬────────┬─────┬─────────┬─────┬───────┐
@@ -8,14 +8,17 @@
 //!                               │ bytes │ length │            │ in tails │ length │
 //! ```
 //!
-//! A head has the seven bytes after the prefix that all separators share, and how many there are: 8
-//! if there are more. So heads compare as numbers, and only long separators with equal heads need
-//! their tails, the rest of their bytes. If a node has elements of several collections, all
-//! separators of a collection have the same head. So tails are found by their places, which exist
-//! if there are tails, and each tail begins in a word of its own.
+//! The prefix common to all separators is stored once. Each separator then has a *head*: up to
+//! seven bytes that follow the prefix, and their count (8 if the separator is longer). Heads
+//! compare as integers, so the remaining bytes, the *tail*, are needed only for long separators
+//! with equal heads.
 //!
-//! A change of a leaf copies the [children](super::inner) up to the root, but not the separators:
-//! successive versions of a node share them until a child is added or removed.
+//! Equal heads are common in a node that spans several collections, because all separators within
+//! one collection have the same head. To keep that case fast, a node with any tails also stores the
+//! offset and length of each (`place` in the diagram), and every tail starts on a word boundary.
+//!
+//! Modifying a leaf copies the [child lists](super::inner) along the path to the root, but not the
+//! separators. Successive versions of a node share them until a child is added or removed.
 
 use std::cmp::Ordering;
 
@@ -25,12 +28,14 @@ use super::header::{Header, Version};
 use super::memory::{Block, Memory, copy, count_less, units};
 use super::sync::{AtomicU64, Ordering::Relaxed};
 
-/// Bytes in a head.
+/// Number of key bytes stored inline in a separator's head word.
 const HEAD: usize = 7;
-/// The length in a head whose separator has a tail.
+/// The length value that marks a separator as too long for its head word, so that it continues in a
+/// tail.
 const LONG: u8 = 8;
 
-/// Where a tail begins in the words of all tails, and its length in bytes. 0 without a tail.
+/// The word offset and byte length of a separator's tail, packed into one word. Zero if the
+/// separator has no tail.
 #[derive(Clone, Copy)]
 struct TailPlace(u64);
 
@@ -53,19 +58,19 @@ pub struct Separators<'a> {
     prefix_length: usize,
     prefix: &'a [AtomicU64],
     heads: &'a [AtomicU64],
-    /// Empty without tails.
+    /// The offset and length of each separator's tail. Empty if no separator has a tail.
     places: &'a [AtomicU64],
     tails: &'a [AtomicU64],
 }
 
-/// The head of a string without its first `at` bytes.
+/// Packs up to seven bytes of `key`, starting at offset `at`, and a length byte into a head word.
 #[inline]
 fn head(key: &[u8], at: usize) -> u64 {
     let length = key.len().saturating_sub(at).min(LONG.into());
     word(key, at) & !0xff | length as u64
 }
 
-/// Copies words, with another one at `at`.
+/// Copies `from` to `to`, inserting the word `new` at index `at`.
 fn copy_with(from: &[AtomicU64], at: usize, new: u64, to: &[AtomicU64]) {
     let (before, after) = from.split_at(at.min(from.len()));
     copy(before, &to[..before.len()]);
@@ -91,17 +96,17 @@ impl<'a> Separators<'a> {
         units(2 + lists.iter().map(|words| words.len()).sum::<usize>())
     }
 
-    /// Whether another separator can be added without a change of the prefix.
+    /// Returns whether `key` can be added as a separator without changing the common prefix.
     pub fn can_add(&self, key: &[u8]) -> bool {
         !self.heads.is_empty() && compare_prefix(key, self.prefix, self.prefix_length).is_eq()
     }
 
-    /// The bytes of a key that its tail has.
+    /// Returns the bytes of `key` that follow the common prefix and the seven-byte head.
     fn tail_of<'k>(&self, key: &'k [u8]) -> &'k [u8] {
         key.get(self.prefix_length + HEAD..).unwrap_or(&[])
     }
 
-    /// Units with one more separator.
+    /// Returns the number of allocation units needed after adding `key` as a separator.
     pub fn units_with(&self, key: &[u8]) -> u32 {
         let count = self.heads.len() + 1;
         let tail = words(self.tail_of(key).len());
@@ -110,7 +115,8 @@ impl<'a> Separators<'a> {
         units(2 + self.prefix.len() + count + places + tails)
     }
 
-    /// Stores a copy in a new block, with another separator at `at`. Its tail follows the others.
+    /// Copies the separators to a new block, inserting `key` at index `at`. The new tail is
+    /// appended after the existing ones.
     pub fn store_with(&self, at: usize, key: &[u8], version: Version, block: &[AtomicU64]) {
         let count = self.heads.len() + 1;
         let tail = self.tail_of(key);
@@ -134,7 +140,8 @@ impl<'a> Separators<'a> {
         bytes::store(&rest[self.tails.len()..], tail);
     }
 
-    /// Number of separators that are not greater than `key`, which is the child that may have it.
+    /// Returns the index of the child whose range covers `key`, which is the number of separators
+    /// less than or equal to it.
     #[inline]
     pub fn child_of(&self, key: &[u8]) -> usize {
         match compare_prefix(key, self.prefix, self.prefix_length) {
@@ -150,7 +157,8 @@ impl<'a> Separators<'a> {
         self.past_equal_heads(first, wanted, key)
     }
 
-    /// As [`child_of`](Separators::child_of), if separator `first` is the first one with this head.
+    /// The slow path of [`child_of`](Separators::child_of), which compares tails. `first` is the
+    /// first separator whose head equals that of `key`.
     fn past_equal_heads(&self, first: usize, wanted: u64, key: &[u8]) -> usize {
         let rest = self.tail_of(key);
         let mut from = first;
@@ -158,7 +166,8 @@ impl<'a> Separators<'a> {
         while from < to {
             let middle = from + (to - from) / 2;
             let (tail, length) = self.tail(middle);
-            // Equal: the key begins with the separator, so it is not less.
+            // `Equal` means that the key starts with the separator, so it is greater than or equal
+            // to it.
             match compare_prefix(rest, tail, length) {
                 Ordering::Less => to = middle,
                 Ordering::Equal | Ordering::Greater => from = middle + 1,
@@ -167,7 +176,7 @@ impl<'a> Separators<'a> {
         from
     }
 
-    /// Copies one separator.
+    /// Returns a copy of the full separator key at index `at`.
     pub fn get(&self, at: usize) -> Vec<u8> {
         let head = self.heads[at].load(Relaxed).to_be_bytes();
         let length = HEAD.min(head[HEAD].into());
@@ -176,14 +185,14 @@ impl<'a> Separators<'a> {
         start.chain(load(tail, 0, length)).collect()
     }
 
-    /// The words of a separator after its head, and their length in bytes.
+    /// Returns the words that hold the tail of separator `at`, and the tail's length in bytes.
     #[inline]
     fn tail(&self, at: usize) -> (&'a [AtomicU64], usize) {
         let place = TailPlace(self.places.get(at).map_or(0, |place| place.load(Relaxed)));
         (&self.tails[place.word()..], place.length())
     }
 
-    /// Copies all separators.
+    /// Returns copies of all separator keys.
     pub fn keys(&self) -> Keys {
         let prefix: Vec<u8> = load(self.prefix, 0, self.prefix_length).collect();
         let mut keys = Keys::default();
@@ -197,11 +206,11 @@ impl<'a> Separators<'a> {
     }
 }
 
-/// Separators that are about to be stored.
+/// Separator keys that have been encoded and are ready to be written to a block.
 pub struct Encoded<'k> {
     prefix: &'k [u8],
     heads: Vec<u64>,
-    /// Empty without tails.
+    /// The offset and length of each separator's tail. Empty if no separator has a tail.
     places: Vec<u64>,
     tails: Vec<u64>,
 }

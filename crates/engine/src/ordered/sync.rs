@@ -1,4 +1,5 @@
-//! The atomics of the tree: those of the standard library, or loom's during model checking.
+//! Re-exports the atomics that the tree uses: loom's during model checking, and the standard
+//! library's otherwise.
 
 #[cfg(all(test, loom))]
 pub use loom::sync::atomic::{AtomicU64, Ordering};

@@ -1,5 +1,5 @@
-//! The tree as its users see it: here the log and the keys; below against a `BTreeMap`, with
-//! snapshots and threads, and weighed.
+//! Basic tests of the tree, with a fake log and key generators. The submodules compare the tree
+//! with a `BTreeMap`, and test snapshots, concurrency and memory usage.
 
 #[cfg(feature = "server")]
 mod elements;
@@ -17,17 +17,17 @@ use super::leaf::{Leaf, leaf_units};
 use super::view::Root;
 use super::*;
 
-/// A log that only has keys. A location is the number of its key.
+/// A fake log that stores only keys. A location is derived from the key's index.
 #[derive(Default)]
 struct Log {
     keys: Vec<Vec<u8>>,
     reads: Cell<u64>,
-    /// Reads until one fails.
+    /// If set, the number of reads that succeed before reads start to fail.
     failure: Cell<Option<u64>>,
 }
 
 impl Log {
-    /// The first location that an index accepts.
+    /// The lowest location that an index accepts.
     const FIRST: u64 = 2;
 
     fn append(&mut self, key: &[u8]) -> Location {
@@ -50,22 +50,21 @@ impl Records for Log {
     }
 }
 
-/// Bytes of the nodes that the newest version consists of. Old nodes are not counted, as the threads
-/// of other tests may delay their end.
+/// Returns the size in bytes of the nodes in the current version. Retired nodes are excluded
+/// because concurrently running tests can delay their reclamation.
 fn live_bytes(tree: &Tree) -> u64 {
     let writer = tree.writer();
     32 * (writer.arena.used() - writer.garbage.units(&writer.arena))
 }
 
-/// Key number `number` of a kind.
+/// A key generator, which returns the nth key of some distribution.
 type Keys = fn(u64) -> Vec<u8>;
 
 fn scattered(number: u64) -> u64 {
     number.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
-/// The key of an element, as the server has them: the slot and the number of the collection, and a
-/// hash.
+/// Builds an element key in the server's format: the hash slot, the collection ID and a hash.
 fn element(collection: u64, n: u64) -> Vec<u8> {
     [b"{ab}", &scattered(collection).to_be_bytes()[..], &[1], &scattered(n).to_le_bytes()].concat()
 }
@@ -97,7 +96,8 @@ const KINDS: [(&str, Keys); 9] = [
     ("large collections", |n| element(n % 4, n)),
 ];
 
-/// Checks a subtree, whose keys are in `from..to`. Adds the units of its blocks to `used`.
+/// Checks the invariants of a subtree whose keys must be within `bounds`, and adds its size in
+/// allocation units to `used`.
 fn check_tree(
     view: View<'_>,
     log: &Log,
@@ -135,7 +135,8 @@ fn check_tree(
     }
 }
 
-/// Checks the whole tree. Its memory has nothing but the published version and garbage.
+/// Checks the invariants of the whole tree, and that every allocated block is either in the
+/// published version or awaiting reclamation.
 fn check(tree: &Tree, log: &Log) {
     let guard = pin();
     let mut used = 0;
@@ -250,7 +251,8 @@ fn an_outdated_or_wrong_way_changes_no_result() {
         let searches = |guard| tree.view(guard).search_together(keys.iter().map(|key| &**key));
         let guard = pin();
         let ways: Vec<Way> = searches(&guard).iter().map(|search| search.way).collect();
-        // The batch splits and merges nodes, so ways become outdated. Some are those of other keys.
+        // The batch splits and merges nodes, which makes the path hints stale. Some keys are also
+        // deliberately given another key's hint.
         let mut batch = tree.batch();
         for (number, key) in keys.iter().enumerate() {
             batch.suggest(ways[if number % 5 == 0 { number * 7 % ways.len() } else { number }]);

@@ -1,4 +1,8 @@
-//! Publishes a batch together with those of other indexes: readers see all of them at one moment.
+//! Commits a batch atomically with batches of other indexes.
+//!
+//! All participating indexes share a *gate*. Each publishes its new root, but keeps directing
+//! readers to the old one while the gate is closed. Opening the gate switches all of them in one
+//! step.
 //!
 //! ```text
 //!  writer   hold the old root ─▶ publish the new one ─▶ open the gate ─▶ release the old root
@@ -7,31 +11,33 @@
 //! ```
 //!
 //! # Invariants
-//! * Nodes of the old root are freed only after it was released. Readers may find it until then.
+//! * The old root's nodes are freed only after that root has been released, because readers may
+//!   reach them until then.
 
 use super::Batch;
 use super::view::Root;
 use crate::index::Gate;
 use crate::reclaim::pin;
 
-/// A version that readers see until a gate is open.
+/// The previous root, which readers keep using until the commit's gate opens.
 pub struct Held {
     gate: Gate,
     root: Root,
 }
 
 impl Held {
-    /// The version, unless the gate is open.
+    /// Returns the previous root while the gate is closed, or `None` once it has opened.
     pub fn root(&self) -> Option<Root> {
         (!self.gate.is_open()).then_some(self.root)
     }
 }
 
-/// A batch that was published behind a gate. Dropped after the gate was opened.
+/// A published batch that stays invisible until its gate opens. Drop it only after opening the
+/// gate.
 pub struct BehindGate<'t>(Batch<'t>);
 
 impl<'t> Batch<'t> {
-    /// Publishes the changes. Readers see them when `gate` is open.
+    /// Publishes the changes, but hides them from readers until `gate` opens.
     pub fn commit_behind(mut self, gate: &Gate) -> BehindGate<'t> {
         let held = Held { gate: gate.clone(), root: self.writer.published.0 };
         self.tree.held.replace(Some(held), &pin());
@@ -43,7 +49,7 @@ impl<'t> Batch<'t> {
 impl Drop for BehindGate<'_> {
     fn drop(&mut self) {
         self.0.tree.held.withdraw(&pin());
-        // Otherwise the batch had no changes, and its version does not exist.
+        // Skip reclamation if the batch was empty, because its version was never published.
         if self.0.writer.root == self.0.writer.published.0 {
             self.0.free_replaced();
         }

@@ -1,4 +1,4 @@
-//! Reads of one version of the tree.
+//! Read operations on a single version of the tree.
 
 use std::ops::{Bound, Range, RangeBounds};
 
@@ -12,15 +12,15 @@ use super::sync::AtomicU64;
 use super::way::Way;
 use crate::ids::Location;
 
-/// Number of keys to [search for together](View::search_together). Enough to load as much in parallel as the
-/// CPU can, and few enough that their nodes fit into its cache.
+/// Number of keys in a [batched lookup](View::search_together). It is large enough to saturate the
+/// CPU's parallel memory loads, and small enough for the visited nodes to fit in its cache.
 pub const PREFETCHED: usize = 32;
 
-/// Where a version starts.
+/// The root descriptor of one version of the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Root {
     pub version: Version,
-    /// `None` if the tree is empty.
+    /// The root node, or `None` if the tree is empty.
     pub top: Option<Child>,
     /// Number of levels of inner nodes.
     pub height: u8,
@@ -28,7 +28,7 @@ pub struct Root {
 
 impl Root {
     pub const EMPTY: Root = Root { version: Version(0), top: None, height: 0 };
-    /// Units of the block that stores it.
+    /// Size of a stored root descriptor in allocation units.
     pub const UNITS: u32 = 1;
 
     pub fn load(memory: Memory<'_>, block: Block) -> Root {
@@ -44,29 +44,31 @@ impl Root {
     }
 }
 
-/// The end of a search that has read no record.
+/// The result of an in-memory lookup, before any candidates have been verified against the log.
 pub struct Search<'a> {
     pub way: Way,
     leaf: Leaf<'a>,
-    /// The entries of the leaf that may be of the key.
+    /// The range of entries in the leaf that may match the key.
     candidates: Range<usize>,
 }
 
 impl Search<'_> {
-    /// The record that probably has the key, or a block with it.
+    /// Returns the location of the record most likely to hold the key, either directly or in a
+    /// block of elements.
     #[cfg(feature = "server")]
     pub fn floor(&self) -> Option<Location> {
         self.candidates.end.checked_sub(1).map(|at| self.leaf.location(at))
     }
 
-    /// As [`View::candidates`].
+    /// Returns the locations of the records that may match the key, like [`View::candidates`].
     #[inline]
     pub fn candidates(&self) -> impl Iterator<Item = Location> {
         self.candidates.clone().map(|at| self.leaf.location(at))
     }
 }
 
-/// One version of the tree. It never changes, except that compaction moves records.
+/// A read-only view of one version of the tree. Its keys never change, although compaction may
+/// update their locations.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
     pub(super) memory: Memory<'a>,
@@ -74,12 +76,12 @@ pub struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// The number of this version. Later versions of the same tree have greater ones.
+    /// Returns the version number, which increases with each commit to the tree.
     pub fn version(&self) -> Version {
         self.root.version
     }
 
-    /// Number of entries.
+    /// Returns the number of entries in the tree.
     pub fn len(&self) -> u64 {
         self.root.top.map_or(0, |top| top.entries.into())
     }
@@ -88,7 +90,7 @@ impl<'a> View<'a> {
         self.root.top.is_none()
     }
 
-    /// The leaf where `key` belongs.
+    /// Returns the leaf whose key range covers `key`, or `None` if the tree is empty.
     #[inline]
     pub(super) fn leaf_of(&self, key: &[u8]) -> Option<Leaf<'a>> {
         let mut node = self.root.top?;
@@ -99,8 +101,8 @@ impl<'a> View<'a> {
         Some(Leaf::load(self.memory, node))
     }
 
-    /// Searches for up to [`PREFETCHED`] keys. The searches advance level by level, so they wait for
-    /// memory at the same time. An empty tree gives an empty result.
+    /// Looks up as many as [`PREFETCHED`] keys, advancing all lookups one level at a time so that
+    /// their cache misses overlap. Returns an empty vector if the tree is empty.
     pub fn search_together<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<Search<'a>> {
         let Some(top) = self.root.top else { return Vec::new() };
         let mut searches = Vec::with_capacity(PREFETCHED);
@@ -124,7 +126,8 @@ impl<'a> View<'a> {
         searches.iter().map(end).collect()
     }
 
-    /// Starts to load the leaf at the end of `way` into the CPU cache, if there is one.
+    /// Prefetches the leaf that `way` leads to into the CPU cache. Does nothing if the path is
+    /// invalid.
     #[inline]
     pub(super) fn prefetch(&self, way: Way) {
         let Some(mut node) = self.root.top else { return };
@@ -137,10 +140,10 @@ impl<'a> View<'a> {
         Leaf::prefetch(self.memory, node);
     }
 
-    /// The location of the record of `key`.
+    /// Returns the location of the record for `key`, or `None` if the key is absent.
     ///
     /// # Errors
-    /// If a record that may be of this key cannot be read. The same holds for all searches by key.
+    /// Like all lookups by key, this fails if a candidate record cannot be read.
     #[inline]
     pub fn find<R: Records>(&self, key: &[u8], records: &R) -> Result<Option<Location>, R::Error> {
         let Some(leaf) = self.leaf_of(key) else { return Ok(None) };
@@ -150,8 +153,8 @@ impl<'a> View<'a> {
         })
     }
 
-    /// The locations of all records that may be of `key`, nearly always at most one. Reads no
-    /// record.
+    /// Returns the locations of all records that may match `key`, without reading the log. There is
+    /// almost never more than one.
     #[inline]
     pub fn candidates(&self, key: &[u8]) -> impl Iterator<Item = Location> + use<'a> {
         let leaf = self.leaf_of(key);
@@ -159,17 +162,17 @@ impl<'a> View<'a> {
         places.filter_map(move |at| Some(leaf?.location(at)))
     }
 
-    /// Whether the entry of `key` has this location. Reads no record.
+    /// Returns whether the entry for `key` points to `location`, without reading the log.
     pub fn contains(&self, key: &[u8], location: Location) -> bool {
         self.leaf_of(key).is_some_and(|leaf| leaf.find(key, location).is_some())
     }
 
-    /// Number of keys that are less than `key`.
+    /// Returns the number of keys that are less than `key`.
     pub fn rank<R: Records>(&self, key: &[u8], records: &R) -> Result<u64, R::Error> {
         self.rank_at(Cut::Before(key), records)
     }
 
-    /// Number of keys before `cut`.
+    /// Returns the number of keys before the position `cut`.
     pub fn rank_at<R: Records>(&self, cut: Cut<'_>, records: &R) -> Result<u64, R::Error> {
         let key = match cut {
             Cut::Start => return Ok(0),
@@ -188,7 +191,7 @@ impl<'a> View<'a> {
         Ok(rank + leaf.count_before(cut, records)? as u64)
     }
 
-    /// The ranks of the keys in a range: from the first to the one after the last.
+    /// Converts a key range to the corresponding half-open range of ranks.
     pub fn ranks<'k, R: Records>(
         &self,
         range: impl RangeBounds<&'k [u8]>,
@@ -201,7 +204,8 @@ impl<'a> View<'a> {
         Ok(from..to.max(from))
     }
 
-    /// Whether another version of the tree has the same entries in a range. Skips shared leaves.
+    /// Returns whether another version of the tree has the same entries in `range`. Leaves that
+    /// both versions share are skipped.
     pub fn equals_in<'k, R: Records>(
         &self,
         other: &View<'_>,
@@ -231,7 +235,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The location of the entry with this rank, from 0.
+    /// Returns the location of the entry with the given zero-based rank.
     pub fn nth(&self, rank: u64) -> Option<Location> {
         let mut node = self.root.top.filter(|top| rank < u64::from(top.entries))?;
         let mut rank = rank as u32;
@@ -246,12 +250,13 @@ impl<'a> View<'a> {
         Some(Leaf::load(self.memory, node).location(rank as usize))
     }
 
-    /// A cursor before the entry with this rank, or at the end.
+    /// Returns a cursor positioned before the entry with the given rank, or at the end if there is
+    /// no such entry.
     pub fn cursor(&self, rank: u64) -> Cursor<'a> {
         Cursor::new(self, rank.min(self.len()) as u32)
     }
 
-    /// A cursor at `cut`.
+    /// Returns a cursor positioned at `cut`.
     pub fn seek<R: Records>(&self, cut: Cut<'_>, records: &R) -> Result<Cursor<'a>, R::Error> {
         Cursor::at_cut(self, cut, records)
     }

@@ -1,18 +1,19 @@
-//! The way that a search has taken from the root to a leaf.
+//! Remembers the path that a lookup took from the root to a leaf.
 //!
-//! A write searches for its keys before it is logged, and changes their leaves afterwards. With the
-//! way of the first search, the second one compares no separators. The tree may have changed in
-//! between, so a way is only a hint: the writer checks the leaf at which it ends.
+//! A write looks up its keys before it is logged, and modifies their leaves afterwards. Reusing the
+//! path of the first lookup saves the second from comparing separators. The tree may have changed
+//! in between, so the path is only a hint, and the writer verifies the leaf that it reaches.
 
-/// The number of the child that was taken at each height, one byte each.
+/// A root-to-leaf path, stored as one child index per level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Way([u8; 8]);
 
 impl Way {
-    /// Leads through no inner node.
+    /// An empty hint, which matches no child of any inner node.
     pub const UNKNOWN: Way = Way([u8::MAX; 8]);
 
-    /// The child to take at `height`, from 1. If it is unknown, a number that no child has.
+    /// Returns the child index to follow at `height` (1 or greater), or an out-of-range index if it
+    /// is unknown.
     #[inline]
     pub(super) fn child(self, height: u8) -> usize {
         self.0.get(usize::from(height) - 1).map_or(usize::MAX, |at| usize::from(*at))

@@ -1,4 +1,7 @@
-//! The version that a batch builds: which nodes are copied, and which are changed in place.
+//! Builds the next version of the tree using copy-on-write.
+//!
+//! Published nodes are shared with readers, so a batch copies the path from the root to each leaf
+//! that it modifies. Nodes that the batch created are still private and can be modified in place.
 //!
 //! ```text
 //!  published   root ─▶ inner ─▶ leaf        A node of an older version is copied before its first
@@ -24,25 +27,25 @@ use super::view::{Root, View};
 use super::way::Way;
 use crate::ids::Location;
 
-/// An inner node on the way to a leaf, and the child taken.
+/// One step of a root-to-leaf path: an inner node and the index of the child that was followed.
 #[derive(Clone, Copy)]
 pub struct Step {
     pub node: Child,
     pub at: usize,
 }
 
-/// The writer's part of a tree.
+/// The mutable state of a tree, protected by the writer mutex.
 pub struct Writer {
     pub arena: Arena,
     pub garbage: Garbage,
     pub gathering: Gathering,
-    /// The published version, and the block that stores it.
+    /// The root of the published version, and the block that stores it.
     pub published: (Root, Option<Block>),
-    /// The version that is being built.
+    /// The root of the version that the current batch is building.
     pub root: Root,
-    /// The way to the leaf that is being changed.
+    /// The path from the root to the leaf being modified.
     pub path: Vec<Step>,
-    /// The way that the next change tries first.
+    /// A path hint that the next change tries before searching.
     pub suggested: Way,
 }
 
@@ -60,7 +63,7 @@ impl Writer {
         }
     }
 
-    /// The version that is being built.
+    /// Returns a view of the uncommitted version.
     pub fn view(&self) -> View<'_> {
         View { memory: self.arena.memory(), root: self.root }
     }
@@ -73,7 +76,8 @@ impl Writer {
         Header::load(self.arena.memory().words(block))
     }
 
-    /// Remembers the way to the leaf where `key` belongs. `None` if the tree is empty.
+    /// Finds the leaf whose range covers `key` and records the path to it. Returns `None` if the
+    /// tree is empty.
     #[inline]
     pub fn descend(&mut self, key: &[u8]) -> Option<Child> {
         let suggested = self.follow_suggestion();
@@ -81,8 +85,8 @@ impl Writer {
         suggested.filter(is_right).or_else(|| self.search(key))
     }
 
-    /// Remembers the way to the entry of `key`, if its record is at `location`. Returns the leaf and
-    /// the number of the entry.
+    /// Finds the entry for `key` that points to `location` and records the path to it. Returns the
+    /// leaf and the entry's index.
     #[inline]
     pub fn descend_to_record(&mut self, key: &[u8], location: Location) -> Option<(Child, usize)> {
         let entry_in = |writer: &Writer, leaf: Option<Child>| {
@@ -95,7 +99,8 @@ impl Writer {
         })
     }
 
-    /// Remembers the suggested way, if it leads to a leaf.
+    /// Follows the path hint and records the path. Returns `None` if the hint does not lead to a
+    /// leaf.
     #[inline]
     fn follow_suggestion(&mut self) -> Option<Child> {
         let way = std::mem::replace(&mut self.suggested, Way::UNKNOWN);
@@ -121,7 +126,8 @@ impl Writer {
         Some(node)
     }
 
-    /// Frees a block that the new version does not contain.
+    /// Discards a block that the new version no longer needs. It is freed immediately if this batch
+    /// created it, and queued for reclamation otherwise.
     pub fn discard(&mut self, block: Block, units: u32) {
         if self.header(block).version == self.version() {
             self.arena.free(block, units);
@@ -139,7 +145,7 @@ impl Writer {
         Child::leaf(block, entries.len(), entries.elements())
     }
 
-    /// Copies a leaf and discards it.
+    /// Returns an editable copy of a leaf and discards the original.
     pub fn take_leaf(&mut self, leaf: Child) -> Entries {
         let entries = Entries::of(Leaf::load(self.arena.memory(), leaf));
         self.discard_leaf(leaf);
@@ -150,7 +156,8 @@ impl Writer {
         self.discard(leaf.block, leaf_units(self.header(leaf.block)));
     }
 
-    /// Replaces `removed` entries at `at`, one or none, by that of a key. Returns the changed leaf.
+    /// Removes `removed` entries (0 or 1) at index `at` and inserts `new` there, if given. Returns
+    /// the updated leaf.
     #[inline]
     pub fn splice(
         &mut self,
@@ -185,7 +192,8 @@ impl Writer {
         let rest = &from[first + removed..start + usize::from(old.count)];
         let end = &to[first + usize::from(entry.is_some())..start + count];
         if is_own && removed == 0 {
-            // Entries that move towards the end are copied from there.
+            // The source and destination overlap, so copy backwards when shifting entries to the
+            // right.
             let pairs = rest.iter().zip(end).rev();
             pairs.for_each(|(from, to)| to.store(from.load(Relaxed), Relaxed));
         } else {
@@ -246,7 +254,8 @@ impl Writer {
 
     // --- inner nodes ---
 
-    /// Stores up to [`FANOUT`] children in a node of this height.
+    /// Allocates an inner node of the given height for `branch`, which may have up to [`FANOUT`]
+    /// children.
     pub fn store_branch(&mut self, branch: &Branch, height: u8) -> Child {
         let version = self.version();
         let encoded = Encoded::of(&branch.separators);
@@ -264,7 +273,7 @@ impl Writer {
         }
     }
 
-    /// Copies an inner node and discards it.
+    /// Returns an editable copy of an inner node and discards the original.
     pub fn take_branch(&mut self, node: Child, height: u8) -> Branch {
         let branch = Inner::load(self.arena.memory(), node, height).branch();
         self.discard_inner(node, height);
@@ -277,7 +286,8 @@ impl Writer {
         self.discard(node.block, inner_units(node.size as usize, height));
     }
 
-    /// An inner node that may be changed: the node itself if the batch created it, or a copy.
+    /// Returns a writable version of an inner node: the node itself if this batch created it, or a
+    /// copy otherwise.
     #[inline]
     pub fn own_inner(&mut self, node: Child, height: u8) -> Child {
         let version = self.version();
@@ -292,7 +302,7 @@ impl Writer {
         Child { block, ..node }
     }
 
-    /// Replaces the child at the end of the path.
+    /// Replaces the child at the end of the search path and updates its ancestors up to the root.
     #[inline]
     pub fn lift(&mut self, mut child: Child) {
         while let Some(Step { node, at }) = self.path.pop() {
@@ -308,7 +318,8 @@ impl Writer {
         self.root.top = Some(child);
     }
 
-    /// Replaces the child at the end of the path by several.
+    /// Replaces the child at the end of the search path with the children of `new`, splitting
+    /// ancestors as needed.
     pub fn spread(&mut self, mut new: Branch) {
         while new.len() > 1 {
             let height = self.root.height - self.path.len() as u8 + 1;
@@ -321,7 +332,8 @@ impl Writer {
                 return self.lift(node);
             }
             let mut all = self.take_branch(node, height);
-            // Keys that come in order fill the nodes.
+            // When appending at the right edge, keep the left node full so that sequential inserts
+            // produce full nodes.
             let middle = if at + 1 == all.len() { FANOUT } else { all.len() / 2 };
             all.replace(at, &new);
             new = self.store_split(&all, middle, height);
@@ -329,7 +341,8 @@ impl Writer {
         self.lift(new.children[0]);
     }
 
-    /// Replaces child `at` by two, if that needs no new arrangement of the node.
+    /// Replaces child `at` with two children on a fast path. Returns `None` if the node would have
+    /// to be split or re-encoded.
     fn split_child(&mut self, node: Child, at: usize, new: &Branch, height: u8) -> Option<Child> {
         let [left, right] = <[Child; 2]>::try_from(&*new.children).ok()?;
         let size = node.size as usize;
@@ -352,7 +365,8 @@ impl Writer {
         Some(Child { block, entries, elements, size: node.size + 1, separators })
     }
 
-    /// Stores one node, or two that are split at `middle` if there are too many children for one.
+    /// Stores the children in one node, or in two nodes split at `middle` if they do not fit in
+    /// one.
     fn store_split(&mut self, all: &Branch, middle: usize, height: u8) -> Branch {
         if all.len() <= FANOUT {
             return Branch::of(self.store_branch(all, height));
@@ -365,7 +379,7 @@ impl Writer {
 
     // --- whole trees ---
 
-    /// Frees the nodes of a tree that only the current batch has seen.
+    /// Frees the nodes of a subtree that the current batch created, which no reader has seen.
     pub fn free_own(&mut self, node: Child, height: u8) {
         let header = self.header(node.block);
         if header.version != self.version() {

@@ -1,13 +1,15 @@
-//! The CRC-32C of a record, or of a table of a checkpoint.
+//! Computes the CRC-32C of records and checkpoint tables.
 //!
-//! The crate `crc32c` is made for long data. For a short record, it spends more time on aligning and
-//! dividing the data than on the checksum.
+//! The `crc32c` crate is optimized for long inputs. On a short record it spends more time aligning
+//! and splitting the data than computing the checksum, so this module adds a fast path.
 
-/// From this length on, the crate is faster, because it computes three parts in parallel.
+/// The input length in bytes at which the `crc32c` crate becomes faster, because it processes three
+/// streams in parallel.
 #[cfg(target_arch = "x86_64")]
 const LONG: usize = 768;
 
-/// The same as [`crc32c::crc32c_append`].
+/// Extends the checksum `start` with `bytes`. Equivalent to [`crc32c::crc32c_append`], but faster
+/// for short records.
 #[inline]
 pub fn append(start: u32, bytes: &[u8]) -> u32 {
     #[cfg(target_arch = "x86_64")]
@@ -16,13 +18,14 @@ pub fn append(start: u32, bytes: &[u8]) -> u32 {
         && let (words, []) = rest.as_chunks()
         && is_x86_feature_detected!("sse4.2")
     {
-        // SAFETY: the function needs only SSE 4.2, which was just detected.
+        // SAFETY: `append_words` requires only SSE 4.2, which was just detected.
         return unsafe { append_words(start, *first, words) };
     }
     crc32c::crc32c_append(start, bytes)
 }
 
-/// A record without its checksum has four bytes, and then whole words.
+/// Computes the CRC of four bytes followed by whole 64-bit words, which is the layout of a record
+/// after its checksum field.
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "sse4.2")]
 fn append_words(start: u32, first: [u8; 4], words: &[[u8; 8]]) -> u32 {

@@ -1,17 +1,18 @@
-//! Finds a single flipped bit of a record by its checksum.
+//! Uses a record's checksum to locate and correct a single flipped bit.
 //!
-//! Each bit changes a CRC-32C in a way of its own, and two flipped bits never look like one. Other
-//! corruption does by chance: for a record of n bits, n times in 2³². So a correction is no proof.
+//! Flipping each bit changes a CRC-32C in a distinct way, and a two-bit error never looks like a
+//! one-bit error. Other corruption can, with a probability of n in 2³² for a record of n bits, so a
+//! successful correction does not prove that the original data was recovered.
 
 use super::{HEADER_LENGTH, Header, Salt};
 
-/// That of CRC-32C, with the lowest bit first.
+/// The CRC-32C polynomial in bit-reversed form.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 
-/// Corrects the record at the start of `bytes`. Returns its header and the position of the changed
-/// byte, or `None` if no single bit makes it valid.
+/// Corrects a single-bit error in the record at the start of `bytes`. Returns its header and the
+/// offset of the corrected byte, or `None` if no single bit flip makes the record valid.
 pub fn correct(bytes: &mut [u8], salt: Salt, offset: u64) -> Option<(Header, usize)> {
-    // A bit of the header may change the length, so each one is tried.
+    // Try every header bit individually, because an error there may change the record's length.
     let in_header = 0..8 * HEADER_LENGTH.min(bytes.len());
     locate(bytes, salt, offset).into_iter().chain(in_header).find_map(|bit| {
         bytes[bit / 8] ^= 1 << (bit % 8);
@@ -23,7 +24,8 @@ pub fn correct(bytes: &mut [u8], salt: Salt, offset: u64) -> Option<(Header, usi
     })
 }
 
-/// The bit after the header that explains the difference of the checksums.
+/// Returns the index of the bit after the header that would account for the checksum mismatch, if
+/// any.
 fn locate(bytes: &[u8], salt: Salt, offset: u64) -> Option<usize> {
     let header = Header::decode(bytes).ok()?;
     let record = bytes.get(..header.record_length() as usize)?;

@@ -1,12 +1,13 @@
-//! Checks the most common record with few instructions: a short set without an expiry time.
+//! A fast path for verifying the most common kind of record: a short `Set` without an expiry time.
 
 use super::{FLAG_MORE, HEADER_LENGTH, Kind, Salt, TAG_BITS, TAG_SHIFT, u16_at, u32_at, u64_at};
 use crate::ids::{Sequence, ValueTag, align};
 
-/// Longer records are read ahead from the disk as a whole, so they take the general path.
+/// Maximum record length in bytes for the fast path. Longer records take the general path, which
+/// issues read-ahead for the whole record.
 const LONGEST: u64 = 4096;
 
-/// A short set without an expiry time, whose checksum matches.
+/// A short `Set` record without an expiry time, whose checksum has been verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlainSet<'a> {
     /// The key, followed by the value.
@@ -17,8 +18,8 @@ pub struct PlainSet<'a> {
 }
 
 impl<'a> PlainSet<'a> {
-    /// The record at the start of `bytes`, which are at `offset` of a segment. `None` for all other
-    /// records, and for corrupt ones.
+    /// Decodes and verifies the record at the start of `bytes`, which were read from `offset` in a
+    /// segment. Returns `None` if it is corrupt or does not qualify for the fast path.
     #[inline]
     pub fn check(bytes: &'a [u8], salt: Salt, offset: u64) -> Option<PlainSet<'a>> {
         let header: &[u8; HEADER_LENGTH] = bytes.first_chunk()?;

@@ -1,6 +1,7 @@
-//! A record as it is stored: its value may be compressed.
+//! Records in their stored form, in which the value may be compressed.
 //!
-//! With the flag COMPRESSED, the field `value length` has two parts:
+//! If the COMPRESSED flag is set, the `value length` field holds both the compressed and the
+//! uncompressed length:
 //!
 //! ```text
 //!  16                  18                  20
@@ -15,16 +16,18 @@ use crate::compression::Dictionary;
 /// Longest value that can be stored compressed, in bytes.
 pub const MAX_COMPRESSED_VALUE: usize = u16::MAX as usize;
 
-/// A record whose value is not yet decompressed. The type keeps such a value from reaching a user.
+/// A record whose value may still be compressed. The wrapper prevents compressed bytes from
+/// accidentally being returned to a user.
 #[derive(Clone, Copy, Debug)]
 pub struct Stored<'a>(pub(super) Record<'a>);
 
 impl<'a> Stored<'a> {
-    /// The record with its plain value, which is in `buffer` if it was compressed. `header` is that
-    /// of the record, and `dictionary` returns that of its segment.
+    /// Returns the record with its uncompressed value, decompressing into `buffer` if necessary.
+    /// `header` must be this record's header, and `dictionary` must return its segment's
+    /// dictionary.
     ///
     /// # Errors
-    /// [`Malformed::Compressed`].
+    /// Returns [`Malformed::Compressed`] if the value cannot be decompressed.
     #[inline]
     pub fn plain<'d>(
         self,
@@ -40,7 +43,7 @@ impl<'a> Stored<'a> {
         Ok(Record { value: buffer, ..self.0 })
     }
 
-    /// The record with the stored bytes as its value.
+    /// Returns the record with its value exactly as stored, which may be compressed.
     pub fn without_decompression(self) -> Record<'a> {
         self.0
     }

@@ -1,5 +1,5 @@
-//! The directory of a store: finds and locks the folder with its files. Refuses directories that
-//! cannot be opened.
+//! Locates and locks the folder that holds a store's files, and rejects directories that are unsafe
+//! to open.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -12,26 +12,28 @@ use crate::options::{Create, Options, StoreAccess, Writers};
 use crate::recovery::first_bytes;
 use crate::store::contents::retry_if_file_gone;
 
-/// The name of a field that each KVS1 record has.
+/// A JSON field name that appears in every KVS1 record.
 const KVS1_KEY: &[u8] = b"\"key\"";
 /// Delay between attempts to take a lock.
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The paths of the store in `directory`. `None` if there is no store.
+/// Returns the paths of the store in `directory`, or `None` if there is no store.
 ///
 /// # Errors
-/// [`Error::TwoStores`], [`Error::Io`].
+/// Returns [`Error::TwoStores`] if the directory contains two stores, or [`Error::Io`] if it cannot
+/// be read.
 pub fn find(disk: &dyn Disk, directory: &Path) -> Result<Option<Names>> {
     let (names, content) = locate(disk, directory)?;
     Ok(content.is_store().then_some(names))
 }
 
-/// Locks the store, together with other readers if it is opened read-only. A snapshot needs no lock.
-/// Creates the store's folder if the options allow that. Returns the store's paths and the lock.
+/// Locks the store, creating its folder if the options allow it, and returns its paths and the
+/// lock. Read-only access takes a shared lock, and a snapshot takes none.
 ///
 /// # Errors
-/// [`Error::Locked`], [`Error::NoStore`], [`Error::ForeignFiles`], [`Error::TwoStores`],
-/// [`Error::Io`].
+/// Returns [`Error::Locked`] if the store is in use, or [`Error::NoStore`] if it does not exist and
+/// may not be created. Returns [`Error::ForeignFiles`] or [`Error::TwoStores`] if the directory has
+/// unexpected contents, and [`Error::Io`] if disk access fails.
 pub fn lock(options: &Options, directory: &Path) -> Result<(Names, Box<dyn DiskLock>)> {
     let disk = &*options.disk;
     let (names, content) = locate(disk, directory)?;
@@ -71,17 +73,17 @@ pub fn lock(options: &Options, directory: &Path) -> Result<(Names, Box<dyn DiskL
     }
 }
 
-/// Stands for the lock of a store that other processes may write to.
+/// A no-op lock, used when other processes are allowed to write to the store.
 #[derive(Debug)]
 struct Unlocked;
 
 impl DiskLock for Unlocked {}
 
-/// Refuses a directory that is a symbolic link. Another user could have created it to redirect the
-/// store's writes.
+/// Rejects a directory that is a symbolic link, because another user could have created it to
+/// redirect the store's writes.
 ///
 /// # Errors
-/// [`Error::Io`].
+/// Returns [`Error::Io`] if the path is a symbolic link or cannot be inspected.
 pub fn refuse_link(disk: &dyn Disk, directory: &Path) -> Result<()> {
     let refuse = |error| Err(Error::io("use", directory, error));
     match disk.is_link(directory) {
@@ -91,7 +93,7 @@ pub fn refuse_link(disk: &dyn Disk, directory: &Path) -> Result<()> {
     }
 }
 
-/// Refuses a directory with a copy that is being written or was interrupted.
+/// Rejects a directory that contains an in-progress or interrupted copy of a store.
 fn refuse_unfinished_copy(disk: &dyn Disk, directory: &Path) -> Result<()> {
     let names = Names::of_unfinished_copy(directory);
     if disk.list(names.folder()).is_err() {
@@ -104,20 +106,22 @@ fn refuse_unfinished_copy(disk: &dyn Disk, directory: &Path) -> Result<()> {
     }
 }
 
-/// Finds the folder of the store's files, and what it contains. If there is no store, this is the
-/// folder for a new one.
+/// Finds the folder that holds the store's files and classifies its contents. If there is no store,
+/// returns the folder in which a new one would be created.
 ///
 /// # Errors
-/// [`Error::TwoStores`], [`Error::Io`].
+/// Returns [`Error::TwoStores`] if the directory contains two stores, or [`Error::Io`] if it cannot
+/// be read.
 fn locate(disk: &dyn Disk, directory: &Path) -> Result<(Names, Content)> {
     let old = Names::new(directory, Layout::Logs);
     let new = Names::new(directory, Layout::Segments);
-    // Another program may rotate its logs meanwhile.
+    // Retry if a file disappears, because another program may be rotating its logs concurrently.
     let content = |names: &Names| retry_if_file_gone(|| Content::of(disk, names));
     let in_new = content(&new)?;
     let in_old = content(&old)?;
     let is_old = match (in_old.is_store(), in_new.is_store()) {
-        // Another program may have created a log, and not written to it yet. If it is of KVS1, it has no keys.
+        // Empty logs may belong to another program that has not written to them yet. Even if they
+        // are KVS1 logs, they contain no keys, so they can be ignored.
         (true, _) if in_old == Content::EmptyLogs => false,
         (true, true) => return Err(Error::TwoStores { path: directory.to_owned() }),
         (false, false) => in_old.may_be_corrupt_store(&old),
@@ -126,17 +130,18 @@ fn locate(disk: &dyn Disk, directory: &Path) -> Result<(Names, Content)> {
     Ok(if is_old { (old, in_old) } else { (new, in_new) })
 }
 
-/// The content of a folder in which a store may have its files.
+/// A classification of the files in a candidate store folder.
 #[derive(Debug, PartialEq, Eq)]
 enum Content {
-    /// A store of this format or of KVS1, perhaps corrupt.
+    /// The folder contains a native or KVS1 store, which may be corrupt.
     Store,
-    /// Only empty files with the names of segments or KVS1 logs. In the folder `logs`, they may belong
-    /// to another program, and do not count as a store.
+    /// The folder contains only empty files named like segments or KVS1 logs. In the `logs` folder
+    /// these may belong to another program, so they do not count as a store there.
     EmptyLogs,
-    /// Nothing, or what an interrupted creation of a store left.
+    /// The folder is empty, or contains only leftovers from an interrupted attempt to create a
+    /// store.
     Nothing,
-    /// Only files of another program, with these names.
+    /// The folder contains only the listed files, which belong to another program.
     ForeignFiles(Vec<String>),
 }
 
@@ -175,18 +180,18 @@ impl Content {
         matches!(self, Content::Store | Content::EmptyLogs)
     }
 
-    /// Whether foreign files have the names of segments. They may be segments whose headers are
-    /// corrupt, so no new store is created beside them.
+    /// Returns whether any unrecognized file is named like a segment. It could be a segment with a
+    /// corrupt header, so a new store must not be created alongside it.
     fn may_be_corrupt_store(&self, names: &Names) -> bool {
         let Content::ForeignFiles(files) = self else { return false };
         files.iter().any(|file| names.number(file).is_some())
     }
 }
 
-/// Bytes read to decide whether a log belongs to a store.
+/// Number of bytes read from the start of a file to decide whether it belongs to a store.
 const LOG_START: usize = 4 << 10;
 
-/// The owner of a file that has the name of a segment or of a KVS1 log.
+/// The owner of a file that is named like a segment or a KVS1 log.
 enum Log {
     OfStore,
     Foreign,
@@ -197,9 +202,9 @@ enum Log {
 impl Log {
     fn of(start: &[u8], names: &Names) -> Log {
         let text = start.trim_ascii();
-        // An allocated segment that was never written has only zeros.
+        // A preallocated segment that was never written to contains only zeros.
         let is_segment = start.starts_with(&SEGMENT_MAGIC) || start.iter().all(|byte| *byte == 0);
-        // Each line of a KVS1 log has a key, unless a crash has cut the only line.
+        // Every line of a KVS1 log contains a key, unless a crash truncated the log's only line.
         let is_kvs1 = names.may_have_kvs1_logs()
             && (text.windows(KVS1_KEY.len()).any(|bytes| bytes == KVS1_KEY)
                 || (text.starts_with(b"{") && !start.contains(&b'\n')));
@@ -219,7 +224,7 @@ mod tests {
     use crate::disk::sim::SimDisk;
     use crate::store::KvStore;
 
-    /// Names and contents.
+    /// A list of test files as pairs of path and contents.
     type Files<'a> = &'a [(&'a str, &'a [u8])];
 
     const TEXT: &[u8] = b"2026-01-01 started\n";

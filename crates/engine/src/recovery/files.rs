@@ -1,4 +1,4 @@
-//! The files of a store: recognizes segments, and removes what interrupted operations left.
+//! Identifies a store's segment files and cleans up after interrupted operations.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -12,8 +12,9 @@ use crate::manifest::{Manifest, Origin, State};
 use crate::names::{Names, SEGMENT_MAGIC};
 use crate::record;
 
-/// Fails if the manifest is older than the segments. A segment gets its first record only after the
-/// manifest that names it is durable.
+/// Fails if the manifest is older than the segments. A segment receives records only after a
+/// manifest that lists it is durable, so a newer segment with records proves that the manifest is
+/// stale.
 pub(super) fn check_newest(
     disk: &dyn Disk,
     names: &Names,
@@ -31,7 +32,7 @@ pub(super) fn check_newest(
     Ok(())
 }
 
-/// Whether a file is a segment with data after its header.
+/// Returns whether the file is a segment that contains data after its header.
 fn has_records(disk: &dyn Disk, path: &Path) -> Result<bool> {
     let file = match disk.open(path, Access::ReadOnly) {
         Ok(file) => file,
@@ -44,8 +45,8 @@ fn has_records(disk: &dyn Disk, path: &Path) -> Result<bool> {
     Ok(start.starts_with(&SEGMENT_MAGIC) && records.iter().any(|byte| *byte != 0))
 }
 
-/// Removes files that interrupted operations left, and moves the files of a converted KVS1 store
-/// away. Returns the highest number in the name of a file that does not belong to the store.
+/// Deletes files left over from interrupted operations, and moves aside the logs of a converted
+/// KVS1 store. Returns the highest file number used by a foreign file, if any.
 pub(super) fn remove_leftovers(
     disk: &dyn Disk,
     names: &Names,
@@ -84,14 +85,15 @@ pub(super) fn remove_leftovers(
     Ok(stranger)
 }
 
-/// Whether a file starts like a segment.
+/// Returns whether the file starts with the segment magic number.
 pub(crate) fn is_segment(disk: &dyn Disk, path: &Path) -> Result<bool> {
     let start = first_bytes(disk, path, SEGMENT_MAGIC.len())?;
     Ok(start == SEGMENT_MAGIC)
 }
 
-/// Whether a file is a segment, or one whose creation was interrupted. Such a file has at most part
-/// of a header, and its number is not yet used in the manifest. Other files are left alone.
+/// Returns whether the file is a segment, including one whose creation was interrupted. An
+/// interrupted segment contains at most a partial header and has a number that the manifest has not
+/// allocated yet. Any other file must be left untouched.
 pub(crate) fn is_ours(
     disk: &dyn Disk,
     path: &Path,
@@ -101,7 +103,7 @@ pub(crate) fn is_ours(
     if id < manifest.next_segment {
         return is_segment(disk, path);
     }
-    // One byte more than a header.
+    // Read one extra byte to detect whether anything follows the header.
     let start = first_bytes(disk, path, HEADER_LENGTH as usize + 1)?;
     let written = start.iter().zip(SEGMENT_MAGIC).take_while(|(byte, magic)| **byte == *magic);
     let written = written.count();
@@ -110,7 +112,7 @@ pub(crate) fn is_ours(
     Ok(written == SEGMENT_MAGIC.len() || is_torn)
 }
 
-/// The first bytes of a file, at most `most`.
+/// Reads up to `most` bytes from the start of a file.
 pub(crate) fn first_bytes(disk: &dyn Disk, path: &Path, most: usize) -> Result<Vec<u8>> {
     let file = disk.open(path, Access::ReadOnly).map_err(|e| Error::io("open", path, e))?;
     let length = usize::try_from(file.length()).map_or(most, |length| length.min(most));

@@ -1,5 +1,10 @@
-//! Recovery: opens a store and rebuilds the index, in whatever state the last process left the
-//! files.
+//! Opens a store and rebuilds its index, regardless of how the previous process exited.
+//!
+//! The log is the source of truth, and the checkpoint is only a cache of the index. Recovery opens
+//! the segments listed in the manifest, loads the checkpoint if it is valid, and replays the
+//! records that the checkpoint does not cover. When it finds an invalid record, it must decide
+//! whether that is an interrupted write, which can be truncated, or damage to synced data, which
+//! must be reported.
 //!
 //! ```text
 //!  lock ─▶ manifest ─▶ segments ─▶ newest good checkpoint ─▶ replay what it does not cover ─▶ open
@@ -10,15 +15,14 @@
 //! ```
 //!
 //! # Invariants
-//! - Everything that was synced is present afterwards, or an error names the place where it is
-//!   missing.
-//! - The remaining log is a prefix of what was written: after a segment that is truncated, all
-//!   later segments are emptied.
-//! - Records that recovery keeps are synced before they can be read.
+//! - All synced data is recovered, or an error identifies where it is missing.
+//! - The recovered log is a prefix of what was written. If a segment is truncated, all later
+//!   segments are emptied.
+//! - Recovered records are synced before they can be read.
 //!
-//! A store that is opened read-only is recovered only in memory. The log ends where it would be
-//! truncated, and no file changes. So a power failure may still remove records that a killed writer
-//! had not synced. [`snapshot`] opens a store that is being written to.
+//! A store opened read-only is recovered only in memory: the log ends where it would have been
+//! truncated, and no file is modified. A power failure can therefore still lose records that a
+//! killed writer had not synced. [`snapshot`] opens a store while another process is writing to it.
 
 mod directory;
 mod files;
@@ -57,7 +61,7 @@ use crate::reclaim::pin;
 use crate::replicated::replay::Replayed;
 use crate::replicated::tables::Replicas;
 
-/// What to do about corruption.
+/// How recovery responds to corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnCorruption {
     /// Do not open the store.
@@ -66,12 +70,12 @@ pub enum OnCorruption {
     Skip,
 }
 
-/// Whether to use the checkpoint.
+/// Whether recovery may rely on the checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trust {
-    /// Use it if it is valid.
+    /// Use the checkpoint if it is valid.
     Checkpoint,
-    /// Ignore it: read and check every record.
+    /// Ignore the checkpoint, and read and verify every record.
     RecordsOnly,
 }
 
@@ -83,41 +87,42 @@ pub struct Recovered {
     /// Records in the checkpoint whose keyspace was cleared or dropped later.
     pub abandoned: Vec<Location>,
     pub replicas: Replicas,
-    /// The segment to continue with.
+    /// The segment to which new writes will be appended.
     pub active: Option<Arc<Segment>>,
-    /// An empty segment for use after `active`.
+    /// An empty segment to switch to when `active` is full.
     pub prepared: Option<Arc<Segment>>,
-    /// Open segments that will not be continued. They must be sealed.
+    /// Unsealed segments that will receive no more writes. The caller must seal them.
     pub filled: Vec<Arc<Segment>>,
-    /// Errors that were skipped.
+    /// The corruption that recovery skipped over.
     pub corruption: Vec<Error>,
     /// KVS1 logs that must be converted into this store.
     pub conversion: Option<Vec<kvs1::Kvs1Log>>,
     pub report: RecoveryReport,
 }
 
-/// What recovery did when the store was opened.
+/// Statistics about the recovery performed when the store was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryReport {
-    /// Keys loaded from the checkpoint.
+    /// Number of keys loaded from the checkpoint.
     pub keys_from_checkpoint: u64,
-    /// Records read from the log.
+    /// Number of records replayed from the log.
     pub records_replayed: u64,
-    /// Bytes of the log that no checkpoint covered.
+    /// Number of log bytes that were replayed because no checkpoint covered them.
     pub bytes_replayed: u64,
-    /// Bytes of a torn tail that were removed.
+    /// Number of bytes truncated from a torn tail of the log.
     pub bytes_cut: u64,
 }
 
-/// Whether recovery changes files, and not only the state in memory.
+/// Returns whether recovery may modify files, as opposed to only rebuilding in-memory state.
 fn repairs_files(options: &Options, on_corruption: OnCorruption) -> bool {
     on_corruption == OnCorruption::Refuse && options.access == StoreAccess::ReadWrite
 }
 
-/// Recovers the store under `names`. The caller holds its lock.
+/// Recovers the store whose paths are given by `names`. The caller must hold the store's lock.
 ///
 /// # Errors
-/// [`Error::Corrupt`] with [`OnCorruption::Refuse`], [`Error::NewerFormat`], [`Error::Io`].
+/// Returns [`Error::Corrupt`] if corruption is found under [`OnCorruption::Refuse`],
+/// [`Error::NewerFormat`] if the format is too new, or [`Error::Io`] if disk access fails.
 pub fn recover(
     options: &Options,
     names: &Names,
@@ -127,7 +132,7 @@ pub fn recover(
     recover_with(options, names, on_corruption, trust, &mut |_| {})
 }
 
-/// As [`recover`], and reports progress after each segment.
+/// Recovers a store like [`recover`], calling `progress` after each segment.
 pub fn recover_with(
     options: &Options,
     names: &Names,
@@ -138,8 +143,8 @@ pub fn recover_with(
     let disk = &*options.disk;
     let repairs_files = repairs_files(options, on_corruption);
     if repairs_files {
-        // The last process may have been killed after it renamed a file, and before it synced the
-        // directory. This sync makes such names durable before they are relied on.
+        // The previous process may have been killed between renaming a file and syncing the
+        // directory. Make any such rename durable before relying on it.
         disk.sync_directory(names.folder()).map_err(|e| Error::io("sync", names.folder(), e))?;
     }
     let files = disk.list(names.folder()).map_err(|e| Error::io("list", names.folder(), e))?;
@@ -154,7 +159,7 @@ pub fn recover_with(
         compression::require("a store with compressed values")?;
     }
     if manifest.origin == Origin::Kvs1Converting {
-        // The conversion was not finished and starts again.
+        // The KVS1 conversion was interrupted, so restart it from scratch.
         manifest.segments.clear();
     }
     let outdated = check_newest(disk, names, &files, &manifest);
@@ -163,11 +168,12 @@ pub fn recover_with(
         if repairs_files
             && let Some(stranger) = remove_leftovers(disk, names, &files, &manifest, &kvs1_logs)?
         {
-            // A segment never gets the number of a file that does not belong to the store.
+            // Never give a new segment the number of a foreign file in the directory.
             manifest.next_segment = manifest.next_segment.max(SegmentId(stranger).next());
         }
         if manifest.origin == Origin::Kvs1Converted {
-            // Files with such names that appear later were not converted.
+            // Clear the marker, so that files with KVS1 names that appear later are not mistaken
+            // for already converted logs.
             manifest.origin = Origin::Native;
         }
     }
@@ -195,7 +201,7 @@ pub fn recover_with(
     if trust == Trust::Checkpoint {
         let checkpoint = match beside {
             Some(beside) => beside.finish(disk, names)?,
-            // It is only a cache, so errors are ignored.
+            // The checkpoint is only a cache, so errors while loading it are ignored.
             None => Checkpoint::load(disk, names, segments.store).ok().flatten(),
         };
         recovery.restore(names, checkpoint);
@@ -222,7 +228,7 @@ fn first_manifest(
     on_corruption: OnCorruption,
 ) -> Result<Manifest> {
     for file in files.iter().filter(|file| names.number(file).is_some()) {
-        // In a folder `logs`, the file may be a KVS1 log instead of a segment.
+        // In the `logs` folder, a numbered file may be a KVS1 log instead of a segment.
         if !names.may_have_kvs1_logs() || is_segment(&*options.disk, &names.folder().join(file))? {
             let detail = "the manifest is missing while segments are there: it was lost, or a copy to this \
                           directory was interrupted";
@@ -232,7 +238,7 @@ fn first_manifest(
     if options.create == Create::Never && kvs1_logs.is_empty() {
         return Err(Error::NoStore { path: names.directory().to_owned() });
     }
-    // Greater than all numbers in use, including those of other files.
+    // Segment numbering starts above every number already in use, including those of foreign files.
     let newest = files.iter().filter_map(|file| names.number(file)).max().unwrap_or(0);
     let converting = !kvs1_logs.is_empty();
     let manifest = Manifest {
@@ -258,31 +264,32 @@ struct Recovery<'a> {
     on_corruption: OnCorruption,
     segments: Arc<Segments>,
     keyspaces: Keyspaces,
-    /// See [`Recovered::abandoned`].
+    /// Checkpointed records whose keyspace was later cleared or dropped; see
+    /// [`Recovered::abandoned`].
     abandoned: Vec<Location>,
-    /// The checkpoint's data about each segment.
+    /// The metadata that the checkpoint stores for each segment.
     checkpoint: HashMap<SegmentId, SegmentRecord>,
     /// Segments that are sealed according to the manifest.
     sealed: HashSet<SegmentId>,
     corruption: Vec<Error>,
     report: RecoveryReport,
     newest: Sequence,
-    /// The newest sequence in the checkpoint.
+    /// The highest sequence number that the checkpoint covers.
     checkpointed: Option<Sequence>,
-    /// The last record of the log that was replayed.
+    /// The segment and sequence number of the last log record replayed.
     last_in_log: Option<(SegmentId, Sequence)>,
     replicated: Replayed,
-    /// Records in the index that give their key no value. They are kept during the replay, because
-    /// they hide older records that are read later. Only their offsets are noted: with their keys,
-    /// they could need several times the memory of the index.
+    /// The offsets of the tombstones currently in the index, by segment. Tombstones stay indexed
+    /// during replay so that they shadow older records that are read later. Their keys are not
+    /// stored here, because that could take several times as much memory as the index.
     tombstones: BTreeMap<SegmentId, Vec<u32>>,
     overflow: Overflow,
-    /// Memory of the entries that were displaced since the last verification.
+    /// Memory used by the index entries displaced since the last verification, in bytes.
     displaced_bytes: u64,
 }
 
 impl Recovery<'_> {
-    /// Returns the error, or records it if corruption is skipped.
+    /// Returns the error, or records it and continues if recovery is set to skip corruption.
     fn note_corruption(&mut self, error: Error) -> Result<()> {
         if self.on_corruption == OnCorruption::Refuse {
             return Err(error);
@@ -299,7 +306,8 @@ impl Recovery<'_> {
                 self.sealed.insert(entry.id);
             }
             if self.on_corruption == OnCorruption::Skip {
-                // Sealed files are opened read-only, which is required here for all files.
+                // Treat the segment as sealed so that it is opened read-only, because this mode
+                // must not modify any file.
                 entry.state = State::Sealed;
             }
             let adopted = self.segments.adopt(&entry, self.options);
@@ -328,11 +336,11 @@ impl Recovery<'_> {
     fn restore(&mut self, names: &Names, checkpoint: Option<Checkpoint>) {
         let Some(checkpoint) = checkpoint else { return };
         if checkpoint.removals > self.segments.keyspaces(Catalog::removals) {
-            // It belongs to a later manifest.
+            // The checkpoint is newer than this manifest, so it cannot be used.
             return;
         }
         let place = |segment: &Arc<Segment>| {
-            // Compaction may have truncated a sealed segment since then.
+            // Compaction may have truncated a sealed segment since the checkpoint was written.
             let end = if segment.is_sealed() { segment.synced() } else { u64::MAX };
             (segment.id, (segment.slot, end))
         };
@@ -343,7 +351,8 @@ impl Recovery<'_> {
         let restored = checkpoint.restore(indexes, place, &path).and_then(|abandoned| {
             for record in &checkpoint.segments {
                 let Some(segment) = self.segments.by_id(record.id) else { continue };
-                // The index already refers to these records, whatever is replayed first.
+                // The restored index already points to these records, so they must be readable
+                // regardless of which segment is replayed first.
                 let synced = record.synced.min(known[&record.id].1);
                 segment.set_end(synced.max(HEADER_LENGTH).min(segment.file().length()));
             }
@@ -374,8 +383,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Removes the ranges from the index that were removed after the checkpoint. Returns their
-    /// records in the covered part of the log. Others are counted during the replay.
+    /// Reapplies the range removals made after the checkpoint. Returns the locations of the removed
+    /// records that the checkpoint covers; replay accounts for the others.
     fn remove_ranges(&self, checkpoint: &Checkpoint) -> Result<Vec<Location>> {
         let guard = pin();
         let records = LogKeys { segments: &self.segments, guard: &guard };
@@ -394,12 +403,12 @@ impl Recovery<'_> {
         Ok(removed)
     }
 
-    /// Whether the last record of `segment` has the newest known sequence. Otherwise a power
-    /// failure removed later records.
+    /// Returns whether the last record in `segment` has the highest known sequence number. If it
+    /// does not, later records were lost in a power failure.
     fn ends_log(&self, segment: &Segment) -> Result<bool> {
         match self.last_in_log {
             Some((id, last)) if id == segment.id => Ok(last == self.newest),
-            // Everything that the checkpoint includes was synced before it.
+            // Every record that the checkpoint covers was synced before the checkpoint was written.
             _ if self.checkpointed == Some(self.newest) => Ok(true),
             _ => match replay::last_sequence(segment, segment.end()) {
                 Err(error) if error.is_corruption() => Ok(false),
@@ -411,7 +420,8 @@ impl Recovery<'_> {
     fn finish(mut self, conversion: Option<Vec<kvs1::Kvs1Log>>) -> Result<Recovered> {
         let rest = self.replicated.take_rest();
         self.replay_entries(&rest)?;
-        // Verification may read the whole log, so the maintenance thread does it after the opening.
+        // Verification may have to read the whole log, so if that exceeds memory, leave it to the
+        // maintenance thread after the store has opened.
         let verifies_later = self.segments.memory.is_exceeded()
             && self.options.maintenance == crate::Maintenance::Background
             && repairs_files(self.options, self.on_corruption);
@@ -450,7 +460,8 @@ impl Recovery<'_> {
             if self.ends_log(&last)? {
                 active = Some(last);
             } else {
-                // The next segment continues after a gap, which must not look like lost records.
+                // Seal this segment, so that the gap in sequence numbers before the next one is not
+                // mistaken for lost records.
                 last.set_synced(last.end());
                 self.segments.seal(&[last])?;
             }
@@ -459,7 +470,8 @@ impl Recovery<'_> {
         if !unused.is_empty() && self.on_corruption == OnCorruption::Refuse {
             let is_next = |next: &Segment| active.as_ref().is_none_or(|it| it.id < next.id);
             match self.segments.retire(&unused) {
-                // Reads and removes must work on a full disk too.
+                // Keep the empty segments instead of failing, because reads and removals must work
+                // even on a full disk.
                 Err(error @ Error::DiskFull { .. }) => {
                     for segment in unused {
                         match segment.role {

@@ -1,4 +1,4 @@
-//! Keys for which an ordered index has no room before the replay has ended.
+//! Temporary storage for keys that do not fit in an ordered index during replay.
 //!
 //! ```text
 //!  replay:  new key ─▶ index, with tombstones ── full ──▶ overflow
@@ -6,9 +6,9 @@
 //!  end:                index, without tombstones ◀───────────┘
 //! ```
 //!
-//! Tombstones stay in the index during the replay, as they hide older records. And compaction moves
-//! tombstones behind keys that were added later. So the index may need room for more keys than the
-//! store ever had.
+//! Tombstones stay in the index until replay finishes, because they must shadow older records.
+//! Compaction can also move a tombstone after keys that were added later. Replay may therefore need
+//! to hold more keys than the store ever contained at one time.
 
 use std::collections::HashMap;
 
@@ -21,7 +21,7 @@ use crate::log::keys::LogKeys;
 use crate::ordered::Target;
 use crate::reclaim::pin;
 
-/// The newest records of keys that are in no index. Empty unless an index is full.
+/// The newest record of each key that did not fit in its index. Empty unless an index is full.
 #[derive(Default)]
 pub struct Overflow(HashMap<KeyspaceNumber, HashMap<Box<[u8]>, Target>>);
 
@@ -38,7 +38,7 @@ impl Overflow {
         self.0.entry(keyspace).or_default().insert(key.into(), target);
     }
 
-    /// Removes a key if its record is at `location`. Returns whether it was.
+    /// Removes `key` if its record is at `location`, and returns whether it was removed.
     fn remove(&mut self, keyspace: KeyspaceNumber, key: &[u8], location: Location) -> bool {
         let Some(keys) = self.0.get_mut(&keyspace) else { return false };
         keys.get(key).is_some_and(|it| it.location == location) && keys.remove(key).is_some()
@@ -46,18 +46,19 @@ impl Overflow {
 }
 
 impl Recovery<'_> {
-    /// Ends the replay: removes all tombstones, and adds the keys for which there was no room.
+    /// Finishes replay by removing all tombstones from the indexes and inserting the overflowed
+    /// keys.
     ///
     /// # Errors
-    /// [`Error::KeyspaceFull`] if an index has no room for its keys alone. Writes are refused long
-    /// before. Also if a tombstone can no longer be read.
+    /// Fails if a tombstone can no longer be read. Returns [`Error::KeyspaceFull`] if the live keys
+    /// alone do not fit, although writes are rejected long before that can happen.
     pub(super) fn remove_tombstones(&mut self) -> Result<()> {
         let mut key = Vec::new();
         for (segment, offsets) in std::mem::take(&mut self.tombstones) {
             let segment = self.segments.by_id(segment).expect("the replay removes no segment");
             for offset in offsets.into_iter().map(u64::from) {
-                // Pinned only briefly, here and below: each change of an ordered index replaces
-                // nodes, and their memory is free only once no thread is pinned.
+                // Pin once per iteration, here and in the next loop. Each change to an ordered
+                // index retires nodes, which cannot be freed while this thread stays pinned.
                 let guard = pin();
                 let location = segment.location(offset);
                 let number = segment.record(&guard, offset, |_, record| {
@@ -104,9 +105,9 @@ mod tests {
     use crate::store::{Keyspace, KvStore};
 
     const KEYS: u32 = 300;
-    /// Writes may add 310 keys.
+    /// An index limit that lets writes add 310 keys, with the other 10 held in reserve.
     const LIMITS: Limits = Limits { keys: 320, ..Limits::MAX };
-    /// Length of a value that is longer than the records of all keys together.
+    /// A value length that exceeds the combined size of all the test's other records.
     const LONG: usize = 64 << 10;
 
     fn open(disk: &SimDisk) -> (KvStore, Keyspace) {
@@ -116,7 +117,8 @@ mod tests {
         (store, keys)
     }
 
-    /// The replay reads the old keys, then the new ones, and last the tombstones of the old ones.
+    /// Replay reads the old keys, then the new keys, and only then the old keys' tombstones, so the
+    /// index temporarily overflows.
     #[test]
     fn keys_are_recovered_although_the_tombstones_of_older_ones_follow_them() {
         with_limits(LIMITS, || {
@@ -135,7 +137,8 @@ mod tests {
             write(0..KEYS, |batch, key| _ = batch.remove(key));
             store.set("replaced", "").unwrap();
             write(KEYS..2 * KEYS, |batch, key| _ = batch.set(key, "new"));
-            // Rewrites the segment with the tombstones, as most of it is stale.
+            // Compact the segment that holds the tombstones. It is selected because most of it is
+            // stale.
             assert_eq!(store.core().compactor.run_background(Effort::Idle).unwrap().segments, 1);
 
             let (_store, recovered) = open(&disk.crashed_image(CrashPlan::KillProcess));

@@ -1,4 +1,5 @@
-//! Replays the log into the index: segment by segment, up to the end of the log or a torn tail.
+//! Replays the log into the index one segment at a time, stopping at the end of the log or at a
+//! torn tail.
 
 mod batch;
 mod record;
@@ -19,18 +20,18 @@ use crate::options::Writers;
 use crate::record::{Kind, Malformed, Record};
 use crate::replicated::replay::Coverage;
 
-/// Whether the record belongs to a user key.
+/// Returns whether the record modifies a user key, as opposed to holding metadata.
 fn is_of_key(record: &Record<'_>) -> bool {
     matches!(record.kind, Kind::Set | Kind::Remove | Kind::Deadline)
 }
 
 /// How the replay of a segment ended.
 enum Ending {
-    /// At the last record that was written.
+    /// Replay reached the last record that was written.
     Whole,
-    /// At data that was never synced.
+    /// Replay stopped at an incomplete write that was never synced.
     Torn {
-        /// The offset of the first invalid byte, or an earlier one.
+        /// The offset at which the log is truncated, at or before the first invalid byte.
         offset: u64,
     },
 }
@@ -67,9 +68,10 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Whether the log continues from `previous`, an open segment, to `next`. If the whole end of a
-    /// segment was lost, only the sequences show that. A segment without records always continues
-    /// the log, unless a writer may be adding some.
+    /// Returns whether `next` continues the unsealed segment `previous` without a gap.
+    ///
+    /// If whole records were lost from the end of a segment, only the sequence numbers reveal it.
+    /// An empty `next` counts as a continuation, unless another process may be appending to it.
     fn continues(&self, previous: &Segment, next: &Segment) -> Result<bool> {
         let file = next.file();
         let mut scanner = Scanner::new(next, &*file, HEADER_LENGTH, file.length());
@@ -81,7 +83,7 @@ impl Recovery<'_> {
         Ok(last_sequence(previous, previous.end())?.is_some_and(|last| last.next() == first))
     }
 
-    /// Replays a segment from the end of the part that the checkpoint covers.
+    /// Replays the part of a segment that the checkpoint does not cover.
     fn replay(&mut self, segment: &Arc<Segment>) -> Result<Ending> {
         let known = self.checkpoint.get(&segment.id);
         let covered = known.map_or(HEADER_LENGTH, |record| record.covered);
@@ -101,7 +103,8 @@ impl Recovery<'_> {
         let has_writer = self.options.writers == Writers::Allowed;
         let scan_end = match (state, segment.role) {
             (State::Sealed, _) => floor,
-            // A writer may be adding copies of records that this snapshot must not contain.
+            // Stop at the synced offset, because a concurrent compaction may be appending copies of
+            // records that are too new for this snapshot.
             (State::Open, Role::Survivors) if has_writer => floor,
             (State::Open, _) => file.length(),
         };
@@ -147,8 +150,8 @@ impl Recovery<'_> {
                     continue;
                 }
                 Step::End if batch.is_empty() => break,
-                // Compaction on a full disk truncated the segment within a batch, which had already
-                // taken effect.
+                // Compaction on a full disk truncated this sealed segment partway through a batch.
+                // The batch had already taken effect, so replay what remains of it.
                 Step::End if is_sealed && at >= floor => {
                     self.replay_batch(segment, &batch, covered)?;
                     tracker = BatchTracker::new(at);
@@ -162,27 +165,30 @@ impl Recovery<'_> {
             let side = if bad < floor { Side::Synced } else { Side::Unknown };
             let before = if bad == cut { Before::WholeBatch } else { Before::PartOfBatch };
             if has_writer && state == State::Open && side == Side::Unknown {
-                // The next record is not written yet.
+                // The concurrent writer has not finished the next record, so the snapshot ends
+                // here.
                 break;
             }
             let verdict = classify(state, side, before, || match segment.role {
                 Role::Log => {
-                    // The part covered by the checkpoint was not read. Reading its records reports
-                    // corruption there.
+                    // Replay skipped the part that the checkpoint covers, so look there for the
+                    // last sequence number. Any corruption in that part is reported when its
+                    // records are read.
                     let covered = || last_sequence(segment, covered).ok().flatten();
                     let last = last.or_else(covered).unwrap_or(born_after);
                     scanner.expect_after(last, self.newest);
                     scanner.search_beyond(|_, synced_to| synced_to > cut)
                 }
-                // Copies that are not known to be synced are not needed yet, as the originals still
-                // exist.
+                // Compaction's unsynced copies can safely be discarded, because the original
+                // records still exist.
                 Role::Survivors => Ok(match scanner.search_beyond(|_, _| false)? {
                     Beyond::Zeros => Beyond::Zeros,
                     _ => Beyond::Garbage,
                 }),
             })?;
             let unreadable = scanner.take_unreadable();
-            // Unreadable data is read as zeros, which must not be taken for the end of the log.
+            // The scanner returns zeros for unreadable data, which must not be mistaken for the end
+            // of the log.
             let verdict = if unreadable.is_some() { Verdict::Corruption } else { verdict };
             if verdict == Verdict::Corruption {
                 let corruption = || Error::corrupt(&segment.path, bad, why.describe());
@@ -196,9 +202,9 @@ impl Recovery<'_> {
                     break;
                 }
                 Verdict::Corruption => {
-                    // Corruption is skipped: continue with the next valid record. This place was
-                    // synced, so its batch was complete. The remaining records of the batch are
-                    // used.
+                    // Skip the corruption and resume at the next valid record. This position had
+                    // been synced, so its batch was complete, and the batch's surviving records are
+                    // applied.
                     self.replay_batch(segment, &batch, covered)?;
                     batch.clear();
                     tracker = BatchTracker::new(bad);
@@ -215,7 +221,7 @@ impl Recovery<'_> {
         Ok(ending)
     }
 
-    /// Sets the end of the segment's records and makes it durable.
+    /// Truncates the segment to `end` and makes the remaining records durable.
     fn set_durable_end(&mut self, segment: &Segment, end: u64) -> Result<()> {
         segment.set_end(end);
         if !repairs_files(self.options, self.on_corruption) || segment.is_sealed() {
@@ -235,11 +241,12 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Empties a segment that follows a torn one. Its records were written after records that are
-    /// lost.
+    /// Empties a segment that follows a torn one, because keeping its records would leave a gap in
+    /// the log.
     fn empty(&mut self, segment: &Arc<Segment>, torn: &Segment, offset: u64) -> Result<()> {
         if self.options.writers == Writers::Allowed {
-            // The records before were written after that segment was read.
+            // With a concurrent writer, the gap only means that records were appended to the
+            // earlier segment after we read it.
             segment.set_end(HEADER_LENGTH);
             return Ok(());
         }
@@ -249,8 +256,8 @@ impl Recovery<'_> {
         if self.on_corruption == OnCorruption::Skip {
             scanner.skip_unreadable();
         }
-        // Segments are synced in order. So a synced record here proves that the torn segment was
-        // synced.
+        // Segments are synced in order, so a synced record here proves that the apparently torn
+        // segment had been synced too.
         scanner.expect_from(segment.born);
         let claims = |_, synced_to| synced_to > HEADER_LENGTH;
         let found = scanner.search_beyond(claims)?;
@@ -266,11 +273,11 @@ impl Recovery<'_> {
     }
 }
 
-/// The sequence of the last record before `end`, where a record ends. Ignores corruption of earlier
-/// records. Reading them reports it.
+/// Returns the sequence number of the last record before `end`, which must be a record boundary.
+/// Corruption in earlier records is ignored here and reported when they are read.
 ///
 /// # Errors
-/// [`Error::Corrupt`] if the last record itself is corrupt.
+/// Returns [`Error::Corrupt`] if the last record itself is corrupt.
 pub(super) fn last_sequence(segment: &Segment, end: u64) -> Result<Option<Sequence>> {
     let file = segment.file();
     let mut scanner = Scanner::new(segment, &*file, HEADER_LENGTH, end);
@@ -290,8 +297,9 @@ pub(super) fn last_sequence(segment: &Segment, end: u64) -> Result<Option<Sequen
     }
 }
 
-/// Writes part of a file again. After a failed sync, the operating system may have marked pages as
-/// clean that are not on disk. A sync alone would not save them.
+/// Rewrites a range of the file to mark its pages dirty. After a failed sync, the operating system
+/// may have marked pages clean that never reached the disk, so another sync alone would not persist
+/// them.
 fn rewrite(segment: &Segment, file: &dyn DiskFile, from: u64, end: u64) -> Result<()> {
     const CHUNK: u64 = 1 << 20;
     let mut offset = from;

@@ -1,4 +1,4 @@
-//! Opens a store while another process may be writing to it.
+//! Opens a read-only snapshot of a store while another process may be writing to it.
 //!
 //! ```text
 //!  writer    … append … append … seal … compact: new manifest, old files deleted … append …
@@ -7,15 +7,17 @@
 //!                  └───────────────────────────────────────┘
 //! ```
 //!
-//! The reader takes no lock, so it never delays the writer. It gets a state that the store had
-//! while it was opened:
-//! - The manifest is the same before and after. So the checkpoint belongs to these segments.
-//! - The segments are opened after the checkpoint was read, so they have all records that it refers
-//!   to.
-//! - Records never change. Where there is no valid record yet, the snapshot ends. Later records are
-//!   used only if no record is missing before them.
-//! - Segments that compaction deletes afterwards stay mapped.
-//! - The list of keyspaces is still the same after all records were read.
+//! The reader takes no lock, so it never delays the writer. Instead it detects concurrent changes
+//! and retries. The result is a state that the store actually had at some point during the call,
+//! for these reasons:
+//! - The manifest is unchanged before and after the segments are opened, so the checkpoint matches
+//!   them.
+//! - The segments are opened after the checkpoint is read, so they contain every record that it
+//!   refers to.
+//! - Records are immutable, and the snapshot ends at the first position without a valid record. A
+//!   later record is used only if there is no gap before it.
+//! - Segments stay mapped even if compaction later deletes them.
+//! - The list of keyspaces is checked again after all records have been read.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -28,15 +30,16 @@ use crate::manifest::Manifest;
 use crate::names::Names;
 use crate::options::{Options, Writers};
 
-/// How often the opening may start again.
+/// Maximum number of attempts to open a consistent snapshot.
 const ATTEMPTS: usize = 20;
 /// Delay before the next attempt.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
-/// As [`recover`], but starts again if a writer changes the set of files meanwhile.
+/// Recovers a store like [`recover`], but retries if a concurrent writer changes the set of files.
 ///
 /// # Errors
-/// As [`recover`], and [`Error::Locked`] if the files changed in each attempt.
+/// Returns the errors of [`recover`], or [`Error::Locked`] if the files changed during every
+/// attempt.
 pub fn recover_snapshot(options: &Options, names: &Names) -> Result<Recovered> {
     let attempt = || recover(options, names, OnCorruption::Refuse, Trust::Checkpoint);
     for _ in 1..ATTEMPTS {
@@ -48,16 +51,18 @@ pub fn recover_snapshot(options: &Options, names: &Names) -> Result<Recovered> {
     attempt()
 }
 
-/// Whether the error may be due to a writer that deleted or truncated a file.
+/// Returns whether the error could have been caused by a concurrent writer deleting or truncating a
+/// file.
 fn may_pass(error: &Error) -> bool {
     matches!(error, Error::Locked { .. }) || error.is_corruption() || error.is_gone()
 }
 
-/// Fails if a writer created, cleared or dropped a keyspace since `manifest` was read. The records
-/// that were read later may not belong to the same moment as its list of keyspaces.
+/// Checks that no keyspace has been created, cleared or dropped since `manifest` was read.
+/// Otherwise the records read since then could be inconsistent with its list of keyspaces.
 ///
 /// # Errors
-/// [`Error::Locked`], [`Error::Io`].
+/// Returns [`Error::Locked`] if the keyspaces changed, or [`Error::Io`] if the manifest cannot be
+/// read.
 pub fn check_unchanged(disk: &dyn Disk, names: &Names, manifest: &Manifest) -> Result<()> {
     let keyspaces = Manifest::load(disk, names)?.map(|now| now.keyspaces);
     if keyspaces.unwrap_or_default() == manifest.keyspaces {
@@ -66,7 +71,8 @@ pub fn check_unchanged(disk: &dyn Disk, names: &Names, manifest: &Manifest) -> R
     Err(Error::Locked { path: names.directory().to_owned(), pid: None })
 }
 
-/// The files that were read before the segments are opened.
+/// The manifest and checkpoint as read before opening the segments, kept to detect changes by a
+/// concurrent writer.
 pub struct OpenedBeside {
     manifest: Manifest,
     checkpoint: Option<Checkpoint>,
@@ -74,8 +80,8 @@ pub struct OpenedBeside {
 }
 
 impl OpenedBeside {
-    /// Call this after `manifest` was loaded, and before its segments are opened. `None` if no
-    /// other process may write.
+    /// Loads the checkpoint. Call this after loading `manifest` and before opening its segments.
+    /// Returns `None` if concurrent writers are excluded.
     pub fn begin(
         options: &Options,
         names: &Names,
@@ -90,10 +96,11 @@ impl OpenedBeside {
         Some(OpenedBeside { manifest, checkpoint, directory: names.directory().to_owned() })
     }
 
-    /// The checkpoint. Call this after the segments were opened.
+    /// Checks that the manifest is unchanged and returns the checkpoint. Call this after opening
+    /// the segments.
     ///
     /// # Errors
-    /// [`Error::Locked`] if a writer changed the set of segments meanwhile.
+    /// Returns [`Error::Locked`] if a concurrent writer changed the set of segments.
     pub fn finish(self, disk: &dyn Disk, names: &Names) -> Result<Option<Checkpoint>> {
         if Manifest::load(disk, names)?.as_ref() == Some(&self.manifest) {
             return Ok(self.checkpoint);

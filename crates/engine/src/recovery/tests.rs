@@ -1,4 +1,4 @@
-//! Where several things come together at an opening.
+//! Tests recovery when corruption coincides with a checkpoint and a segment rotation.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,8 +18,8 @@ fn key(number: usize) -> String {
     format!("key <{number}>")
 }
 
-/// A store that has got as many keys as its first segment holds, and all of them in the checkpoint; and where the
-/// last of them begins.
+/// Creates a store with `keys` keys, all covered by a checkpoint. Also returns the offset of the
+/// last key's record in the first segment.
 fn filled(keys: usize) -> (SimDisk, KvStore, u64) {
     let disk = SimDisk::new();
     let store = open(&disk).unwrap();
@@ -33,8 +33,9 @@ fn filled(keys: usize) -> (SimDisk, KvStore, u64) {
     (disk, store, last)
 }
 
-/// The same with one more key, in a second segment, and killed before the first one was sealed. Gives the first
-/// segment, too, and how many keys there are.
+/// Simulates a process killed just after rotating to a second segment, before the first was sealed.
+/// Returns the disk image, the first segment's path, the offset of its last record, and the number
+/// of keys.
 fn killed_behind_a_rotation() -> (SimDisk, PathBuf, u64, usize) {
     let rotates = |keys: &usize| {
         let (_, store, _) = filled(*keys);
@@ -49,7 +50,7 @@ fn killed_behind_a_rotation() -> (SimDisk, PathBuf, u64, usize) {
         call.kind == CallKind::Write && *call.path == *store.contents().segments.all()[1].path
     });
     let (disk, store, last) = filled(keys);
-    // The sync after which it would be sealed.
+    // Fail the sync that would have allowed the first segment to be sealed.
     disk.fail_at(written.unwrap().number + 1, Fault::SyncFails(FailedSync::Kept));
     store.set(key(keys), "value").unwrap();
     let first = store.contents().segments.all().remove(0);

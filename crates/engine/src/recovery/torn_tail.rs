@@ -1,33 +1,33 @@
-//! Decides what a place without a valid record means: the end of the log, a torn tail, or
+//! Decides whether a position without a valid record is the clean end of the log, a torn tail, or
 //! corruption.
 //!
-//! A torn tail and corruption look the same at the place itself, so other evidence decides. If the
-//! bytes are known to have been synced, they are corrupt. Otherwise the writes were never
-//! acknowledged as durable.
+//! A torn tail and corruption look identical at the position itself, so the decision relies on
+//! other evidence. If the bytes are known to have been synced, they are corrupt. Otherwise they are
+//! treated as writes that were never acknowledged as durable.
 //!
-//! | segment | place is below the synced offset | data after it | verdict |
+//! | segment | position is below the synced offset | data after the position | verdict |
 //! |---|---|---|---|
-//! | sealed | – | – | corruption: all of it was synced |
+//! | sealed | – | – | corruption, because the whole segment was synced |
 //! | open | yes | – | corruption |
-//! | open | no | a record that says this place was synced | corruption |
-//! | open | no | the search gave up | corruption |
-//! | open | no | no such record, but not only zeros | torn tail |
+//! | open | no | a record proving that the position was synced | corruption |
+//! | open | no | unknown, because the search gave up | corruption |
+//! | open | no | nonzero bytes, but no such record | torn tail |
 //! | open | no | only zeros, after a complete batch | clean end |
 //! | open | no | only zeros, after an incomplete batch | torn tail |
 
 use crate::log::scan::Beyond;
 use crate::manifest::State;
 
-/// The place relative to the offset below which everything is known to be synced.
+/// Whether the position of an invalid record is known to have been synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// Below it: the bytes were synced.
+    /// The position is below the segment's known synced offset.
     Synced,
-    /// At or above it.
+    /// The position is at or above the known synced offset, so it may never have been synced.
     Unknown,
 }
 
-/// The records before the place.
+/// What immediately precedes the position of an invalid record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Before {
     /// A complete batch, or the start of the segment.
@@ -36,7 +36,7 @@ pub enum Before {
     PartOfBatch,
 }
 
-/// The meaning of a place without a valid record.
+/// Recovery's conclusion about a position without a valid record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// The log ends here.
@@ -48,11 +48,11 @@ pub enum Verdict {
     Corruption,
 }
 
-/// Classifies a place without a valid record. `beyond` searches for a later record that says this
-/// place was synced. It is called only if the result matters.
+/// Classifies a position without a valid record. `beyond` searches for a later record proving that
+/// the position was synced, and is called only if its result is needed.
 ///
 /// # Errors
-/// The errors of the search.
+/// Returns any error from `beyond`.
 pub fn classify<E>(
     state: State,
     side: Side,

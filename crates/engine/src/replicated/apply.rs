@@ -4,9 +4,11 @@
 //!  records of an entry ─▶ gather ─▶ prefetch index buckets ─▶ prefetch old records ─▶ look up all keys ─▶ update the index
 //! ```
 //!
-//! For keys that are not in the CPU cache, each effect waits for memory three times. Gathered
-//! effects wait in parallel. All lookups are done before the index changes, so it gets either all
-//! effects of an entry or none. A set [skips](crate::keyspaces::blind) an old record that is not in memory.
+//! Applying an effect to a key that is not in the CPU cache costs three cache misses. An entry's
+//! effects are therefore collected first and looked up together, so that their misses overlap. All
+//! lookups finish before the index is modified, so a failed read never leaves an entry partly
+//! applied. A `Set` [skips](crate::keyspaces::blind) reading the old record if that record is not
+//! in memory.
 //!
 //! Lock order: the appender, then the tables.
 
@@ -29,7 +31,7 @@ use crate::record::Kind;
 use crate::store::contents::Contents;
 use crate::store::previous;
 
-/// Number of entries applied before waiting writers get a turn.
+/// Number of entries to apply before yielding to waiting writers.
 const APPLIED_AT_ONCE: usize = 64;
 
 /// The effects of an entry that are about to be applied.
@@ -47,7 +49,7 @@ impl Gathered {
         self.changes.push((begin..self.keys.len(), change));
     }
 
-    /// Applies all effects, or none after an error.
+    /// Applies all of the effects, or none of them if an error occurs.
     fn apply(mut self, contents: &Contents, replicas: &Replicas, guard: &Guard) -> Result<()> {
         let mut wanted = Vec::new();
         let mut found = Vec::new();
@@ -63,7 +65,7 @@ impl Gathered {
                 }
             }
             if contents.segments.memory.is_exceeded() {
-                // The disk gets all requests at once.
+                // Submit all disk reads together, so that they run in parallel.
                 wanted.iter().for_each(|(keyspace, _, key)| contents.request(keyspace, key, guard));
                 Misses::take().fetch(&contents.segments);
             }
@@ -80,13 +82,14 @@ impl Gathered {
 }
 
 impl ReplicatedLog {
-    /// Applies the entries up to `up_to`, which must be committed. Only one thread may call this at
-    /// a time.
+    /// Applies the entries up to and including `up_to`, which must be committed. Only one thread
+    /// may call this at a time.
     ///
     /// # Errors
-    /// [`Error::NoReplica`](crate::Error::NoReplica). Also fails if an entry, or a record that may
-    /// belong to one of its keys, cannot be read. Then [`hides_keys`](crate::KvStore::hides_keys)
-    /// is true. All earlier entries are applied, and the call can be repeated.
+    /// Returns [`Error::NoReplica`](crate::Error::NoReplica) if the replica has been removed. Also
+    /// fails if an entry, or a record that may belong to one of its keys, cannot be read, in which
+    /// case [`hides_keys`](crate::KvStore::hides_keys) becomes true. All earlier entries remain
+    /// applied, and the call can be retried.
     pub fn apply(&self, up_to: EntryIndex) -> Result<()> {
         let core = self.store.core();
         core.contents.check_open()?;
@@ -97,7 +100,8 @@ impl ReplicatedLog {
                 let next = log.applied.map_or(EntryIndex(0), |applied| applied.index.next());
                 let due = log.places(next, up_to.next()).take(APPLIED_AT_ONCE);
                 let due: Vec<Place> = due.collect();
-                // Before the keys change: compaction must store the commit before it removes replaced records.
+                // Advance the commit index before changing any keys, because compaction must
+                // persist it before discarding the records that these entries replace.
                 log.state.committed = log.state.committed.max(due.last().map(|place| place.id));
                 tables.has_unstored_commits |= !due.is_empty();
                 due
@@ -105,7 +109,7 @@ impl ReplicatedLog {
             if places.is_empty() {
                 return Ok(());
             }
-            // A long backlog may have left the page cache.
+            // The entries in a long backlog may have been evicted from the page cache.
             if places.len() == APPLIED_AT_ONCE && core.contents.segments.memory.is_exceeded() {
                 read_ahead(&places);
             }
@@ -131,11 +135,12 @@ impl ReplicatedLog {
         }
     }
 
-    /// Records that these entries were applied, and the newest configuration in them.
+    /// Marks these entries as applied, and records the newest configuration among them.
     fn reflect_entries(&self, places: &[Place], config: Option<(EntryId, Vec<u8>)>) -> Result<()> {
         let Some(last) = places.last() else { return Ok(()) };
         let core = self.store.core();
-        // The lock ensures that a checkpoint sees the entries in all segments or in none.
+        // Holding the appender lock ensures that a checkpoint sees the entries as applied in either
+        // all segments or none.
         let mut logs = LockedLogs::new(&core.contents, core.log_end.lock(), &core.replicas);
         logs.tables.reflect(self.shard, places);
         let log = logs.tables.replica(self.shard)?;
@@ -145,8 +150,8 @@ impl ReplicatedLog {
         Ok(())
     }
 
-    /// Applies the effects of an entry, or none after an error. Returns the configuration in the
-    /// entry, if it has one.
+    /// Applies all effects of an entry, or none if an error occurs. Returns the entry's
+    /// configuration, if it carries one.
     fn apply_entry(&self, place: &Place) -> Result<Option<Vec<u8>>> {
         let core = self.store.core();
         let guard = pin();
@@ -182,7 +187,8 @@ impl ReplicatedLog {
 }
 
 impl LockedLogs<'_> {
-    /// Updates how far the index reflects these segments, and the log as a whole.
+    /// Updates the applied offset of each given segment, and the applied sequence number of the
+    /// whole log.
     pub(super) fn note_reflected<'a>(&self, segments: impl Iterator<Item = &'a Arc<Segment>>) {
         let mut seen = BTreeSet::new();
         for segment in segments.filter(|segment| seen.insert(segment.id)) {

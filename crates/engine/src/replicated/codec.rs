@@ -28,10 +28,11 @@ const FIXED: usize = 4 + 3 * 17 + 8;
 const ID_LENGTH: usize = 17;
 /// The key of a [`State`] record.
 pub const STATE_KEY: &[u8] = b"state";
-/// Length of the key of an entry's header record.
+/// Length in bytes of an encoded entry header, which is stored as the key of the entry's first
+/// record.
 pub const ENTRY_HEADER_LENGTH: usize = 25;
 
-/// The kind of content of an entry.
+/// The kind of payload that a replicated log entry carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Carries {
     Nothing = 0,
@@ -39,7 +40,7 @@ pub enum Carries {
     Config = 2,
 }
 
-/// The header of an entry.
+/// The metadata stored in the first record of a replicated log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryHeader {
     pub id: EntryId,
@@ -49,7 +50,7 @@ pub struct EntryHeader {
 }
 
 impl EntryHeader {
-    /// The key of the header record.
+    /// Encodes the header for use as the key of the entry's first record.
     pub fn encode(&self) -> [u8; ENTRY_HEADER_LENGTH] {
         let mut key = [0; ENTRY_HEADER_LENGTH];
         key[..8].copy_from_slice(&self.id.term.0.to_le_bytes());
@@ -60,10 +61,10 @@ impl EntryHeader {
         key
     }
 
-    /// Decodes the key of a header record.
+    /// Decodes an entry header from the key of its record.
     ///
     /// # Errors
-    /// What is wrong with the key.
+    /// Returns a description of the problem if the key is malformed.
     pub fn decode(key: &[u8]) -> std::result::Result<EntryHeader, &'static str> {
         if key.len() != ENTRY_HEADER_LENGTH {
             return Err("the header of the entry has a wrong length");
@@ -82,7 +83,8 @@ impl EntryHeader {
     }
 }
 
-/// A range of sequences whose records in this shard never take effect, because they were truncated.
+/// An inclusive range of sequence numbers that was truncated from a shard's log. The shard's
+/// records in this range never take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Dead {
     pub first: Sequence,
@@ -94,29 +96,29 @@ pub struct Dead {
 pub enum Presence {
     #[default]
     Here,
-    /// It had one, and may still have keys of the shard.
+    /// The replica was removed, but the node may still store some of the shard's keys.
     Gone,
-    /// It had one, and all keys of the shard were deleted.
+    /// The replica was removed, and all of the shard's keys have been deleted.
     Cleared,
 }
 
-/// The promises of earlier replicas of a shard on this node. A new replica starts without their
-/// data, but must keep their promises.
+/// The Raft commitments made by earlier replicas of a shard on this node: their latest vote and
+/// last log entry. A new replica starts without their data, but must still honor these commitments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pledge {
-    /// The newest vote, in a format of the caller. Empty if there is none.
+    /// The latest vote in a format defined by the caller, or empty if there is none.
     pub vote: Vec<u8>,
-    /// The newest entry that one of them had.
+    /// The newest log entry that any of the earlier replicas held.
     pub last: Option<EntryId>,
-    /// All records of the shard up to this sequence belong to earlier replicas.
+    /// The sequence number up to which the shard's records belong to earlier replicas.
     pub until: Sequence,
 }
 
-/// The state of a replicated log, apart from its entries.
+/// The persistent metadata of a replicated log: everything except its entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
     pub presence: Presence,
-    /// In a format of the caller. Empty if there is none.
+    /// The Raft vote in a format defined by the caller, or empty if there is none.
     pub vote: Vec<u8>,
     /// The newest purged entry.
     pub purged: Option<EntryId>,
@@ -124,15 +126,15 @@ pub struct State {
     pub committed: Option<EntryId>,
     /// The newest applied configuration.
     pub config: Option<(EntryId, Vec<u8>)>,
-    /// Truncated records that may still be in the log.
+    /// The sequence ranges of truncated records that may still be physically present in the log.
     pub dead: Vec<Dead>,
-    /// The promises of earlier replicas on this node.
+    /// The Raft commitments made by earlier replicas of this shard on this node.
     pub pledge: Option<Pledge>,
 }
 
 impl State {
-    /// The promises for later replicas when this one is removed. `last` is its last entry, and
-    /// `until` the last sequence of the log.
+    /// Takes the commitments that a future replica must inherit when this one is removed. `last` is
+    /// this replica's last entry, and `until` is the last sequence number in the physical log.
     pub fn pledged(&mut self, last: Option<EntryId>, until: Sequence) -> Pledge {
         let earlier = self.pledge.take().unwrap_or_default();
         let vote = std::mem::take(&mut self.vote);
@@ -143,17 +145,18 @@ impl State {
         }
     }
 
-    /// Whether a record of the shard belongs to an earlier replica.
+    /// Returns whether the shard's record with this sequence number was written by an earlier
+    /// replica.
     pub fn is_earlier(&self, sequence: Sequence) -> bool {
         self.pledge.as_ref().is_some_and(|pledge| sequence <= pledge.until)
     }
 
-    /// Whether a record of the shard was truncated.
+    /// Returns whether the shard's record with this sequence number was truncated.
     pub fn is_dead(&self, sequence: Sequence) -> bool {
         self.dead.iter().any(|dead| (dead.first..=dead.last).contains(&sequence))
     }
 
-    /// The value of the state record.
+    /// Encodes the state as the value of a state record.
     pub fn encode(&self) -> Vec<u8> {
         assert!(self.vote.len() <= MAX_VOTE_LENGTH);
         let config = self.config.as_ref().map_or(&[][..], |(_, bytes)| bytes);
@@ -191,7 +194,7 @@ impl State {
     /// Decodes the value of a state record.
     ///
     /// # Errors
-    /// What is wrong with the value.
+    /// Returns a description of the problem if the value is malformed.
     pub fn decode(value: &[u8]) -> std::result::Result<State, &'static str> {
         let fixed = value.get(..FIXED).ok_or("the state is too short")?;
         if fixed[0] != VERSION
@@ -268,7 +271,7 @@ fn id_at(bytes: &[u8], at: usize) -> std::result::Result<Option<EntryId>, &'stat
 /// Checks a length against its maximum.
 ///
 /// # Errors
-/// [`Error::TooLarge`].
+/// Returns [`Error::TooLarge`] if `actual` exceeds `maximum`.
 pub fn check_length(what: &'static str, actual: usize, maximum: usize) -> Result<()> {
     if actual <= maximum {
         return Ok(());

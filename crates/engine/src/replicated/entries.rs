@@ -15,15 +15,15 @@ use crate::log::{Effect, Operation, Segments};
 use crate::store::deadline::HeldValues;
 
 impl ReplicatedLog {
-    /// Appends entries with consecutive indexes. They can be read at once, and are durable after
-    /// the next [`sync`](crate::KvStore::sync).
+    /// Appends entries with consecutive indexes. They are readable immediately, and become durable
+    /// with the next [`sync`](crate::KvStore::sync).
     ///
     /// # Errors
-    /// Also [`Error::NoReplica`](crate::Error::NoReplica). The entries before the failed one were
-    /// appended.
+    /// In addition to the usual write errors, returns [`Error::NoReplica`](crate::Error::NoReplica)
+    /// if the replica has been removed. Entries appended before the failure remain in the log.
     ///
     /// # Panics
-    /// If an index does not follow the last one.
+    /// Panics if an entry's index does not directly follow the previous one.
     pub fn append(&self, entries: &[NewEntry<'_>]) -> Result<()> {
         let core = self.store.core();
         for entry in entries {
@@ -38,8 +38,7 @@ impl ReplicatedLog {
                 }
             }
         }
-        // Done before taking the lock, because it may read the current values of the keys from
-        // disk.
+        // Look up the keys' current values before taking the lock, because this may read from disk.
         let held = |entry: &NewEntry<'_>| match entry.payload {
             Payload::Effects(batch) => core.writer.hold_values(batch.operations()),
             Payload::NoOp | Payload::Config(_) => HeldValues::default(),
@@ -62,11 +61,11 @@ impl ReplicatedLog {
         )
     }
 
-    /// Records that the entries up to `id` are committed. This is written with the next entry, so
-    /// the next opening may find an older value.
+    /// Records that the entries up to `id` are committed. The commit index is persisted only with
+    /// the next entry, so it may be lower after a restart.
     ///
     /// # Errors
-    /// [`Error::NoReplica`](crate::Error::NoReplica).
+    /// Returns [`Error::NoReplica`](crate::Error::NoReplica) if the replica has been removed.
     pub fn save_committed(&self, id: EntryId) -> Result<()> {
         let mut tables = self.store.core().replicas.lock();
         let state = &mut tables.replica(self.shard)?.state;
@@ -76,15 +75,15 @@ impl ReplicatedLog {
         Ok(())
     }
 
-    /// Restarts the log after `base`, once a snapshot up to this entry was written to the store.
-    /// The log is then empty, `base` is applied and purged, and `config` is the current
+    /// Resets the log after a snapshot up to the entry `base` has been installed. Afterwards the
+    /// log is empty, `base` counts as applied and purged, and `config` is the current
     /// configuration.
     pub fn reset(&self, base: EntryId, config: Option<(EntryId, &[u8])>) -> Result<()> {
         self.reset_with(base, config, &ResetWrites::default())
     }
 
-    /// As [`reset`](ReplicatedLog::reset), together with `writes`. After a crash, either both have
-    /// happened or neither.
+    /// Resets the log like [`reset`](ReplicatedLog::reset) and atomically applies `writes`. After a
+    /// crash, either both or neither have taken effect.
     pub fn reset_with(
         &self,
         base: EntryId,
@@ -171,7 +170,7 @@ impl LockedLogs<'_> {
         Ok(())
     }
 
-    /// Removes the entries from position `from` on from the tables.
+    /// Removes the entries at position `from` and later from the in-memory tables.
     fn drop_entries(&mut self, shard: ShardId, from: usize) {
         let segments = self.tables.drop_from(shard, from);
         self.note_reflected(segments.iter());
@@ -191,8 +190,8 @@ impl LockedLogs<'_> {
         Ok(())
     }
 
-    /// Changes the state of a shard and removes all its entries. Those that were not applied never
-    /// will be.
+    /// Updates a shard's state and removes all of its entries. Unapplied entries are truncated and
+    /// will never take effect.
     pub(super) fn end_entries(
         &mut self,
         shard: ShardId,
@@ -219,7 +218,7 @@ impl LockedLogs<'_> {
     }
 }
 
-/// All sequences from `first` to the last one in the log.
+/// Returns the range of sequence numbers from `first` to the end of the log.
 fn dead_from(segments: &Segments, first: Sequence) -> Dead {
     Dead { first, last: segments.last_sequence() }
 }

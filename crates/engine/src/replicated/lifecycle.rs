@@ -8,8 +8,8 @@ use crate::error::Result;
 use crate::ids::{EntryId, EntryIndex, ShardId, Term};
 
 impl Tables {
-    /// The new state of a shard that may have keys on this node without a replica. `None` if it has
-    /// a replica.
+    /// Returns the state to store for a shard that may have leftover keys on this node, or `None`
+    /// if the shard has a replica here.
     pub(super) fn left_behind(&self, shard: ShardId) -> Option<State> {
         let log = self.shards.get(&shard);
         let state = || log.map(|log| log.state.clone()).unwrap_or_default();
@@ -24,7 +24,7 @@ impl LockedLogs<'_> {
         if self.tables.shards.get(&shard).is_some_and(|log| log.is_here()) {
             return Ok(());
         }
-        // Truncated records and the promises of earlier replicas must be kept.
+        // Carry over the truncated ranges and the Raft commitments of earlier replicas.
         let gone = self.tables.shards.get(&shard).map(|log| log.state.clone()).unwrap_or_default();
         let state = State { dead: gone.dead, pledge: gone.pledge, ..State::default() };
         self.replicas.begin_use();
@@ -40,8 +40,8 @@ impl LockedLogs<'_> {
         config: &[u8],
     ) -> Result<()> {
         let log = self.tables.replica(shard)?;
-        // Recovery must not find the new log together with an older state of `shard`. It would
-        // apply old entries over newer writes of the new log.
+        // Write both states atomically. If recovery found the new log with an older state of
+        // `shard`, it would apply old entries on top of the new shard's later writes.
         let committed = log.state.committed.max(log.applied);
         let old = State { committed, ..log.state.clone() };
         if self.tables.shards.contains_key(&into) {

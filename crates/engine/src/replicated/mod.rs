@@ -1,5 +1,8 @@
-//! Replicated logs: the logs of many Raft groups, one for each shard, stored in the log of one
-//! node.
+//! Stores the Raft logs of all shards on a node in that node's single physical log.
+//!
+//! Each shard is a Raft group with its own sequence of entries. Interleaving them in one log lets
+//! all groups share each sync. An entry is stored as one batch: a header record, followed by the
+//! sets and removals that are its *effects*.
 //!
 //! ```text
 //!  shard 1: append ──┐                      ┌─▶ sync, one for all ─▶ (a majority has it) ─▶ apply: index
@@ -9,19 +12,21 @@
 //!  an entry:   ┌ Entry: term, index, committed ┬ Set k v ┬ Remove k ┐      one batch
 //! ```
 //!
-//! Each value is written only once: when an entry is applied, the index refers to the records of
-//! the entry itself. Readers do not see entries before that. If a new leader replaces an entry, the
-//! entry is truncated. Its records stay in the log, but their sequences are marked as *dead*.
+//! Each value is written only once, because applying an entry simply points the index at the
+//! entry's own records. Until then, readers cannot see them. If a new leader overrides an entry,
+//! the entry is truncated logically: its records stay in the log, but their sequence numbers are
+//! marked as *dead*.
 //!
 //! # Invariants
-//! - The applied entries of a shard have ascending sequences. So the record with the higher
-//!   sequence is the newer one, as everywhere in the engine.
-//! - Each new segment of the log soon contains the state of all shards. A segment is removed only
-//!   after newer states are on disk, and all its entries were purged.
-//! - This module does not sync. Appended data is durable after [`KvStore::sync`].
+//! - A shard's applied entries have ascending sequence numbers, so the record with the higher
+//!   sequence number is the newer one, as elsewhere in the engine.
+//! - The state of every shard is written to each new log segment soon after it is started. A
+//!   segment is removed only after newer states are on disk and all of its entries have been
+//!   purged.
+//! - This module never syncs. Appended data becomes durable with [`KvStore::sync`].
 //!
-//! A store with replicated logs is written through them. Data that belongs to no entry, such as a
-//! snapshot, is written like [`KvStore::write_unsynced`].
+//! Writes to a replicated store go through its replicated logs. Data that belongs to no entry, such
+//! as the contents of a snapshot, is written directly, as with [`KvStore::write_unsynced`].
 
 pub mod codec;
 pub mod tables;
@@ -50,81 +55,80 @@ use codec::{Carries, EntryHeader, Presence};
 use tables::Place;
 pub use write::{LockedLogs, check_effects};
 
-/// The content of an entry.
+/// The payload of an entry to be appended to a replicated log.
 #[derive(Clone, Copy, Debug)]
 pub enum Payload<'a> {
-    /// Nothing.
+    /// An entry without a payload.
     NoOp,
-    /// Writes. They become visible when the entry is applied. Not empty.
+    /// A non-empty batch of writes, which become visible when the entry is applied.
     Effects(&'a WriteBatch),
-    /// A configuration in a format of the caller.
+    /// A Raft group configuration, in a format defined by the caller.
     Config(&'a [u8]),
 }
 
-/// An entry to append.
+/// An entry to be appended to a replicated log.
 #[derive(Clone, Copy, Debug)]
 pub struct NewEntry<'a> {
-    /// The id.
+    /// The entry's term and index.
     pub id: EntryId,
-    /// The content.
+    /// The writes or configuration that the entry carries.
     pub payload: Payload<'a>,
 }
 
-/// The content of an entry that was read.
+/// The payload of an entry read back from a replicated log.
 #[derive(Clone, Debug)]
 pub enum LoggedPayload {
-    /// Nothing.
+    /// An entry without a payload.
     NoOp,
-    /// Effects.
+    /// The writes that applying the entry performs.
     Effects(WriteBatch),
-    /// A configuration.
+    /// A Raft group configuration, in a format defined by the caller.
     Config(Vec<u8>),
 }
 
 /// An entry that was read from the log.
 #[derive(Clone, Debug)]
 pub struct LoggedEntry {
-    /// The id.
+    /// The entry's term and index.
     pub id: EntryId,
-    /// The content.
+    /// The writes or configuration that the entry carries.
     pub payload: LoggedPayload,
 }
 
-/// What is written atomically with a [reset](ReplicatedLog::reset_with).
+/// Additional changes to write atomically with a log [reset](ReplicatedLog::reset_with).
 #[derive(Clone, Debug, Default)]
 pub struct ResetWrites {
-    /// Writes that are visible at once.
+    /// Writes that become visible immediately, without going through a log entry.
     pub effects: WriteBatch,
-    /// Shards without a replicated log on this node that may have keys here.
+    /// Shards that have no replica on this node but may have keys stored here.
     pub left_behind: BTreeSet<ShardId>,
 }
 
 /// The state of a replicated log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicatedState {
-    /// The saved vote, in a format of the caller.
+    /// The saved Raft vote, in a format defined by the caller.
     pub vote: Option<Vec<u8>>,
     /// The newest purged entry.
     pub purged: Option<EntryId>,
-    /// The newest entry; `purged` if there are no others.
+    /// The last entry in the log, or the same as `purged` if no entries are retained.
     pub last: Option<EntryId>,
-    /// The newest entry known to be committed. After the store is opened, this may be an older one
-    /// than before.
+    /// The newest entry known to be committed. This may move backwards when the store is reopened.
     pub committed: Option<EntryId>,
-    /// The newest entry that the index reflects.
+    /// The newest entry that has been applied to the index.
     pub applied: Option<EntryId>,
     /// The newest applied configuration, and the id of its entry.
     pub config: Option<(EntryId, Vec<u8>)>,
-    /// The promises of earlier replicas of the shard on this node.
+    /// The Raft commitments made by earlier replicas of this shard on this node.
     pub pledge: Option<Pledge>,
 }
 
-/// The replicated log of one shard.
+/// A handle to the replicated log of one shard.
 ///
 /// # Errors
-/// Changes have the errors of [`append`](crate::KvStore::append), and reads those of
-/// [`Keyspace::get`](crate::Keyspace::get). Both return [`NoReplica`](crate::Error::NoReplica) if
-/// the store has no replica of the shard.
+/// Methods that modify the log can fail like [`append`](crate::KvStore::append), and methods that
+/// read it like [`Keyspace::get`](crate::Keyspace::get). Both return
+/// [`NoReplica`](crate::Error::NoReplica) if the store has no replica of the shard.
 #[derive(Clone, Debug)]
 pub struct ReplicatedLog {
     store: KvStore,
@@ -133,68 +137,71 @@ pub struct ReplicatedLog {
 
 #[cfg(feature = "server")]
 impl KvStore {
-    /// Opens the replicated log of `shard`, and creates it if necessary. Must not be combined with
-    /// [`append`](KvStore::append) and [`apply`](KvStore::apply), which require that they are the
-    /// only writers.
+    /// Opens the replicated log of `shard`, creating it if necessary. Do not combine replicated
+    /// logs with [`append`](KvStore::append) and [`apply`](KvStore::apply), which assume that
+    /// nothing else writes to the store.
     pub fn create_replica(&self, shard: ShardId) -> Result<ReplicatedLog> {
         LockedLogs::change(self.core(), |logs| logs.make_replica(shard))?;
         Ok(ReplicatedLog { store: self.clone(), shard })
     }
 
-    /// The replicated log of `shard`, if there is one.
+    /// Returns the replicated log of `shard`, or `None` if this node has no replica of it.
     pub fn existing_replica(&self, shard: ShardId) -> Option<ReplicatedLog> {
         let is_here = self.core().replicas.lock().replica(shard).is_ok();
         is_here.then(|| ReplicatedLog { store: self.clone(), shard })
     }
 
-    /// Whether `shard` has or had a replicated log on this node.
+    /// Returns whether this node has, or ever had, a replica of `shard`.
     pub fn had_replica(&self, shard: ShardId) -> bool {
         self.core().replicas.lock().shards.contains_key(&shard)
     }
 
-    /// Whether the store has or had a replicated log.
+    /// Returns whether the store has, or ever had, a replicated log.
     pub fn is_replicated(&self) -> bool {
         self.core().replicas.in_use()
     }
 
-    /// The shards that had a replicated log on this node and may still have keys here.
+    /// Returns the shards whose replicas were removed from this node but which may still have keys
+    /// here.
     pub fn left_behind(&self) -> Vec<ShardId> {
         let tables = self.core().replicas.lock();
         let gone = tables.shards.iter().filter(|(_, log)| log.state.presence == Presence::Gone);
         gone.map(|(shard, _)| *shard).collect()
     }
 
-    /// Records that a shard without a replicated log on this node may have keys here. Not synced.
+    /// Records that `shard` may have keys on this node even though it has no replica here. Does not
+    /// sync.
     ///
     /// # Errors
-    /// If the store is fenced or full.
+    /// Fails if the store is fenced or full.
     pub fn note_left_behind(&self, shard: ShardId) -> Result<()> {
         LockedLogs::change(self.core(), |logs| logs.note_left_behind(shard))
     }
 
-    /// Records that all keys were deleted of a shard that had a replicated log on this node. Not
-    /// synced.
+    /// Records that all keys left over from a removed replica of `shard` have been deleted. Does
+    /// not sync.
     ///
     /// # Errors
-    /// If the store is fenced or full.
+    /// Fails if the store is fenced or full.
     pub fn note_cleared(&self, shard: ShardId) -> Result<()> {
         LockedLogs::change(self.core(), |logs| logs.note_cleared(shard))
     }
 
-    /// Creates the replicated log of `into` by splitting that of `shard`, after `shard` has applied
-    /// the entry that decides this. The new log is empty and has `config` as its configuration. It
-    /// starts after an entry of term 0 that counts as applied and purged. Does nothing if `into`
-    /// has or had a log.
+    /// Creates the replicated log for `into`, a shard split off from `shard`. Call this after
+    /// `shard` has applied the entry that orders the split.
     ///
-    /// Not synced. But if the new log is on disk, so is the fact that everything `shard` has
-    /// applied by now is committed.
+    /// The new log is empty and uses `config` as its configuration. It starts after an entry of
+    /// term 0 that counts as applied and purged. Nothing happens if `into` has, or ever had, a log.
+    ///
+    /// This does not sync. However, the new log is written atomically with a record that everything
+    /// `shard` has applied so far is committed.
     pub fn split_replica(&self, shard: ShardId, into: ShardId, config: &[u8]) -> Result<()> {
         codec::check_length("configuration", config.len(), crate::limits::MAX_CONFIG_LENGTH)?;
         LockedLogs::change(self.core(), |logs| logs.split_replica(shard, into, config))
     }
 
-    /// For each replicated log, the last entry that is more than `bytes` before the end of the
-    /// store's log. Segments with such entries cannot be compacted.
+    /// Returns, for each replicated log, the last retained entry that is more than `bytes` before
+    /// the end of the physical log. Such entries prevent their segments from being compacted.
     pub fn entries_behind(&self, bytes: u64) -> BTreeMap<ShardId, EntryIndex> {
         let core = self.core();
         let mut logs = core.contents.segments.all();
@@ -208,14 +215,14 @@ impl KvStore {
         behind.map(|segment| core.replicas.entries_before(segment.id)).unwrap_or_default()
     }
 
-    /// For each replicated log, the approximate bytes of memory that its entries take.
+    /// Returns the approximate memory used to track each replicated log's entries, in bytes.
     pub fn memory_of_entries(&self) -> BTreeMap<ShardId, u64> {
         let tables = self.core().replicas.lock();
         let here = tables.shards.iter().filter(|(_, log)| log.is_here());
         here.map(|(shard, log)| (*shard, log.entries.memory() as u64)).collect()
     }
 
-    /// The shards with a replicated log on this node.
+    /// Returns the shards that have a replica on this node.
     pub fn replicated_shards(&self) -> Vec<ShardId> {
         let tables = self.core().replicas.lock();
         let here = tables.shards.iter().filter(|(_, log)| log.is_here());
@@ -224,15 +231,15 @@ impl KvStore {
 }
 
 impl ReplicatedLog {
-    /// The shard of this log.
+    /// Returns the shard that this log belongs to.
     pub fn shard(&self) -> ShardId {
         self.shard
     }
 
-    /// The state of this log.
+    /// Returns the current state of this log.
     ///
     /// # Errors
-    /// [`Error::NoReplica`].
+    /// Returns [`Error::NoReplica`] if the replica has been removed.
     pub fn state(&self) -> Result<ReplicatedState> {
         let mut tables = self.store.core().replicas.lock();
         let log = tables.replica(self.shard)?;
@@ -247,10 +254,11 @@ impl ReplicatedLog {
         })
     }
 
-    /// Saves a vote. It is durable after the next [`sync`](KvStore::sync).
+    /// Saves a Raft vote, which becomes durable with the next [`sync`](KvStore::sync).
     ///
     /// # Errors
-    /// [`Error::TooLarge`] above [`MAX_VOTE_LENGTH`](crate::limits::MAX_VOTE_LENGTH); as
+    /// Returns [`Error::TooLarge`] if the vote exceeds
+    /// [`MAX_VOTE_LENGTH`](crate::limits::MAX_VOTE_LENGTH), and can otherwise fail like
     /// [`append`](ReplicatedLog::append).
     pub fn save_vote(&self, vote: &[u8]) -> Result<()> {
         codec::check_length("vote", vote.len(), crate::limits::MAX_VOTE_LENGTH)?;
@@ -259,35 +267,36 @@ impl ReplicatedLog {
         })
     }
 
-    /// Removes all entries after `last`, or all entries if it is `None`. Durable after the next
-    /// [`sync`](KvStore::sync).
+    /// Removes all entries after `last`, or all entries if `last` is `None`. The truncation becomes
+    /// durable with the next [`sync`](KvStore::sync).
     ///
     /// # Panics
-    /// If one of them was applied.
+    /// Panics if any of the removed entries has been applied.
     pub fn truncate_after(&self, last: Option<EntryIndex>) -> Result<()> {
         LockedLogs::change(self.store.core(), |logs| logs.truncate_entries(self.shard, last))
     }
 
-    /// Removes the entries up to `up_to`, which must be applied. They can no longer be read. Their
-    /// values remain as long as the index refers to them.
+    /// Discards the entries up to and including `up_to`, so that they can no longer be read. Their
+    /// values remain for as long as the index refers to them.
     ///
     /// # Panics
-    /// If one of them was not applied.
+    /// Panics if any of the entries has not been applied.
     pub fn purge(&self, up_to: EntryId) -> Result<()> {
         LockedLogs::change(self.store.core(), |logs| logs.purge_entries(self.shard, up_to))
     }
 
-    /// The id of the entry at `index`, if it exists and is not purged.
+    /// Returns the ID of the entry at `index`, or `None` if it does not exist or has been purged.
     ///
     /// # Errors
-    /// [`Error::NoReplica`].
+    /// Returns [`Error::NoReplica`] if the replica has been removed.
     pub fn id_at(&self, index: EntryIndex) -> Result<Option<EntryId>> {
         let mut tables = self.store.core().replicas.lock();
         let log = tables.replica(self.shard)?;
         Ok(log.place(index).map(|place| place.id))
     }
 
-    /// Reads the entries with these indexes, up to about `max_bytes` of records, but at least one.
+    /// Reads the entries in `indexes`, stopping at roughly `max_bytes` of records. The first entry
+    /// is returned even if it exceeds that limit.
     pub fn read(
         &self,
         indexes: std::ops::Range<EntryIndex>,
@@ -309,40 +318,43 @@ impl ReplicatedLog {
         places.iter().map(read_entry).collect()
     }
 
-    /// The bytes that [`read`](ReplicatedLog::read) reads for all kept entries from `index` on.
+    /// Returns the number of bytes that [`read`](ReplicatedLog::read) would read for all retained
+    /// entries starting at `index`.
     ///
     /// # Errors
-    /// [`Error::NoReplica`].
+    /// Returns [`Error::NoReplica`] if the replica has been removed.
     pub fn bytes_from(&self, index: EntryIndex) -> Result<u64> {
         let mut tables = self.store.core().replicas.lock();
         let log = tables.replica(self.shard)?;
         Ok(log.entries.bytes_from(log.count_before(index)))
     }
 
-    /// Checks that these effects could be applied.
+    /// Checks that `effects` could be applied to the index.
     ///
     /// # Errors
-    /// If a record that may belong to one of the keys cannot be read.
+    /// Fails if an existing record that may belong to one of the keys cannot be read.
     pub fn check(&self, effects: &WriteBatch) -> Result<()> {
         self.store.core().writer.check_keys(&effects.to_vec())
     }
 
-    /// Checks that the indexes of this node have room for the new keys of these effects. The leader
-    /// calls this before it creates an entry, because replicas cannot refuse one.
+    /// Checks that this node's indexes have capacity for the keys that `effects` would add. The
+    /// leader calls this before creating an entry, because replicas cannot reject one.
     ///
     /// # Errors
-    /// [`Error::KeyspaceFull`].
+    /// Returns [`Error::KeyspaceFull`] if an index lacks the capacity.
     pub fn check_room(&self, effects: &WriteBatch) -> Result<()> {
         self.store.contents().check_room(effects.operations())
     }
 
-    /// Removes the log: this node no longer has a replica of the shard. Its keys remain.
+    /// Removes this log, so that the node no longer has a replica of the shard. The shard's keys
+    /// are not deleted.
     pub fn forget(&self) -> Result<()> {
         LockedLogs::change(self.store.core(), |logs| logs.forget_replica(self.shard))
     }
 }
 
-/// Requests entries from the device together. A mapping would wait for each of their pages.
+/// Issues read-ahead for the given entries, because reading through the memory mapping would
+/// otherwise fault in one page at a time.
 fn read_ahead(places: &[Place]) {
     const MAX_GAP: u64 = 4 << 10;
     let are_close = |place: &Place, next: &Place| {
@@ -356,7 +368,7 @@ fn read_ahead(places: &[Place]) {
     }
 }
 
-/// Reads the entry at `place`.
+/// Reads and decodes the log entry stored at `place`.
 pub(crate) fn read_entry(place: &Place) -> Result<LoggedEntry> {
     let guard = pin();
     let mut header = None;
@@ -397,7 +409,7 @@ pub(crate) fn read_entry(place: &Place) -> Result<LoggedEntry> {
     Ok(LoggedEntry { id: header.id, payload })
 }
 
-/// Reads a value that an entry refers to.
+/// Reads the older value that one of an entry's deadline records points to.
 fn read_value(entry: &Place, place: ValuePlace) -> Result<Vec<u8>> {
     let mut held = entry.values.iter().flat_map(|values| values.iter());
     let held = held.find(|held| held.place == place);
@@ -411,10 +423,10 @@ fn read_value(entry: &Place, place: ValuePlace) -> Result<Vec<u8>> {
     value.ok_or_else(lost)
 }
 
-/// Calls `show` for each effect of an entry, with its offset and length.
+/// Calls `show` with each write record in an entry, along with the record's offset and length.
 ///
 /// # Errors
-/// The errors of `show`, or that a record cannot be read.
+/// Fails if a record cannot be read or if `show` fails.
 pub fn each_effect(
     place: &Place,
     mut show: impl FnMut(&crate::record::Record<'_>, u64, u64) -> Result<()>,
@@ -423,12 +435,14 @@ pub fn each_effect(
     while offset < place.offset + place.length {
         let mut length = 0;
         let mut shown = None;
-        // Pinned for one effect only: the replay applies each one to the index at once.
+        // Pin for one effect at a time, so that index nodes can be freed while replay applies each
+        // effect.
         place.segment.record(&pin(), offset, |header, record| {
             length = header.record_length();
             shown = Some(match shown {
                 None => show(record, offset, length),
-                // Showing the record twice would produce two effects.
+                // The read was retried after a device error. Fail here, because calling `show`
+                // again would duplicate the effect.
                 Some(_) => Err(Error::corrupt(&place.segment.path, offset, "the device failed")),
             });
         })?;

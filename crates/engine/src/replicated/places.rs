@@ -1,10 +1,15 @@
-//! The places of many entries, in 12 bytes each. A log keeps millions for a follower that is away.
+//! A compact in-memory list of the locations of replicated log entries.
+//!
+//! A log may retain millions of entries for an unreachable follower, so each location is stored in
+//! only 12 bytes. Entries are grouped into runs, and only the first entry of a run is described in
+//! full.
 //!
 //! ```text
 //!  run: the place of its first entry │ offset, length, sequence │ offset, length, sequence │ …
 //! ```
 //!
-//! The entries of a run have consecutive indexes, and differ in nothing else than these three numbers.
+//! The entries in a run have consecutive indexes, and otherwise differ only in their offset, length
+//! and sequence number.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -17,52 +22,56 @@ use crate::store::deadline::HeldValues;
 
 /// Maximum number of entries in a run.
 const RUN_LENGTH: usize = 1024;
-/// Approximate memory of a held value, with its part of the list.
+/// Approximate bytes of memory needed to track one referenced value, including its share of the
+/// list.
 const VALUE_MEMORY: usize = 256;
 
-/// The place of an entry in the log.
+/// The location of a replicated log entry in the physical log.
 #[derive(Clone, Debug)]
 pub struct Place {
     pub id: EntryId,
-    /// The sequence of its header record.
+    /// The sequence number of the entry's header record.
     pub first: Sequence,
     pub segment: Arc<Segment>,
-    /// The offset of its header record.
+    /// The byte offset of the entry's header record within the segment.
     pub offset: u64,
-    /// Total length of its records in bytes.
+    /// Total length of the entry's records in bytes.
     pub length: u64,
-    /// Length of its header record in bytes.
+    /// Length of the entry's header record in bytes.
     pub header: u64,
     pub carries: Carries,
-    /// Values that its records refer to. They stay in place while the entry is kept.
+    /// Older values that the entry's deadline records point to. They are not moved while the entry
+    /// is retained.
     pub values: Option<Arc<HeldValues>>,
 }
 
 impl Place {
-    /// Total length of its records and of the values that they refer to.
+    /// Returns the total length in bytes of the entry's records and the values that they point to.
     pub fn read_length(&self) -> u64 {
         let values = self.values.iter().flat_map(|values| values.iter());
         self.length + values.map(|value| value.place.length).sum::<u64>()
     }
 }
 
-/// Places in the order of the log. Positions count from the first one.
+/// A compact list of entry locations in log order. Position 0 is the oldest retained entry.
 #[derive(Debug, Default)]
 pub struct Places {
-    /// None is empty.
+    /// The runs of entries, oldest first. Every run contains at least one entry.
     runs: VecDeque<Run>,
-    /// The sum of [`Run::memory`].
+    /// The sum of [`Run::memory`] over all runs, in bytes.
     memory: usize,
 }
 
 #[derive(Debug)]
 struct Run {
-    /// The entry that began the run. It may be removed.
+    /// The first entry of the run, which remains the template for the others even after it is
+    /// removed.
     head: Place,
-    /// The number of removed entries at its front.
+    /// Number of entries that have been removed from the front of the run.
     removed: usize,
     items: Vec<Item>,
-    /// The entries before `head` and their bytes, since there were no runs.
+    /// Number of entries that preceded `head` since the list was last empty. `bytes_before` is
+    /// their total size.
     entries_before: usize,
     bytes_before: u64,
 }
@@ -71,7 +80,7 @@ struct Run {
 struct Item {
     offset: u32,
     length: u32,
-    /// Counted from the sequence of the head.
+    /// The entry's sequence number, relative to that of the run's first entry.
     sequence: u32,
 }
 
@@ -97,7 +106,7 @@ impl Run {
         Place { id, first, offset: offset.into(), length: length.into(), ..self.head.clone() }
     }
 
-    /// `None` if the place cannot continue this run.
+    /// Encodes `place` as the next item of this run, or returns `None` if it must start a new run.
     fn next_item(&self, place: &Place) -> Option<Item> {
         let kind = |it: &Place| (it.segment.id, it.header, it.carries);
         let continues = self.items.len() < RUN_LENGTH
@@ -116,14 +125,15 @@ impl Run {
         self.entries_before + self.items.len()
     }
 
-    /// The bytes of all entries before item `number`, with the values that they refer to.
+    /// Returns the total size in bytes of all entries before item `number`, including the values
+    /// that they point to.
     fn bytes_until(&self, number: usize) -> u64 {
         let values = self.head.read_length() - self.head.length;
         let lengths = self.items[..number].iter().map(|item| u64::from(item.length) + values);
         self.bytes_before + lengths.sum::<u64>()
     }
 
-    /// Without its items.
+    /// Returns the run's approximate memory usage in bytes, excluding its items.
     fn memory(&self) -> usize {
         let values = self.head.values.as_ref().map_or(0, |values| values.iter().count());
         size_of::<Run>() + values * VALUE_MEMORY
@@ -143,7 +153,7 @@ impl Places {
         self.end() - self.start()
     }
 
-    /// Approximate bytes of memory.
+    /// Returns the approximate memory usage in bytes.
     pub fn memory(&self) -> usize {
         self.memory + self.count() * size_of::<Item>()
     }
@@ -156,7 +166,7 @@ impl Places {
         self.runs.back().map(|run| run.id(run.items.len() - 1))
     }
 
-    /// The run with a position, and the number of its item.
+    /// Returns the run that contains `position`, and the item's index within that run.
     fn find(&self, position: usize) -> Option<(&Run, usize)> {
         let wanted = self.start().checked_add(position)?;
         let run = self.runs.get(self.runs.partition_point(|run| run.end() <= wanted))?;
@@ -175,7 +185,8 @@ impl Places {
         positions.filter_map(|position| self.get(position))
     }
 
-    /// The positions of the entries in the first segments, for which `is_early` is true, end here.
+    /// Returns the position of the first entry whose segment does not satisfy `is_early`. The
+    /// predicate must be true only for a prefix of the segments.
     pub fn end_of_segments(&self, is_early: impl Fn(&Segment) -> bool) -> usize {
         let later = self.runs.get(self.runs.partition_point(|run| is_early(&run.head.segment)));
         later.map_or(self.end(), Run::start) - self.start()
@@ -185,7 +196,7 @@ impl Places {
         self.runs.back().map_or(0, |run| run.bytes_until(run.items.len()))
     }
 
-    /// The sum of [`Place::read_length`] from a position on.
+    /// Returns the sum of [`Place::read_length`] over the entries at `position` and later.
     pub fn bytes_from(&self, position: usize) -> u64 {
         self.find(position).map_or(0, |(run, number)| self.all_bytes() - run.bytes_until(number))
     }
@@ -205,8 +216,8 @@ impl Places {
         self.runs.push_back(run);
     }
 
-    /// Removes the first entries. Calls `removed` for each number of them that have the segment and
-    /// the length of the header of one place.
+    /// Removes the first `count` entries. Calls `removed` once per affected run, with the number of
+    /// entries removed from it and a representative that has the same segment and header length.
     pub fn remove_first(&mut self, mut count: usize, mut removed: impl FnMut(&Place, u64)) {
         while let Some(run) = self.runs.front_mut().filter(|_| count > 0) {
             let here = count.min(run.items.len() - run.removed);

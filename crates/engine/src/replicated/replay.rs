@@ -1,4 +1,8 @@
-//! Recovers replicated logs from their records.
+//! Rebuilds the replicated logs from their records during recovery.
+//!
+//! An entry's effects must not be applied until the entry is known to be committed. Replay
+//! therefore buffers each entry until a later entry or state record carries a high enough commit
+//! index.
 //!
 //! ```text
 //!  Entry   is remembered; its effects wait ────┐
@@ -6,19 +10,21 @@
 //!  State   dead entries: dropped; purged entries: no longer kept; committed entries: as above
 //! ```
 //!
-//! Segments may be missing, because compaction removes those that are not needed. So only a later
-//! state shows whether an old entry was truncated, purged, or belongs to an earlier replica:
+//! Compaction removes segments that are no longer needed, so replay can encounter gaps. In that
+//! case only a later state record reveals whether an old entry was truncated, was purged, or
+//! belongs to an earlier replica. In this example, the commit index in entry 8' must not cause the
+//! truncated entries 5 and 6 to be applied:
 //!
 //! ```text
 //!  4   5   6 │ removed: states, 5' 6' 7' │ 8'   State: 5 and 6 are dead, purged up to 7'   9'
 //! ```
 //!
 //! # Invariants
-//! - The commit index in an entry is used only after the state of its shard in the same segment was
-//!   read, or at the end.
-//! - The entries of a log are determined at the end, because the newest state lists all dead and
-//!   purged ones.
-//! - If a checkpoint covers an entry, the index reflects it, or it is dead.
+//! - An entry's commit index is acted on only after its shard's state has been read from the same
+//!   segment, or at the end of replay.
+//! - A log's final list of entries is determined at the end of replay, because the newest state
+//!   lists everything that was truncated or purged.
+//! - An entry covered by the checkpoint has either been applied to the index or been truncated.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -29,44 +35,45 @@ use super::{LoggedPayload, read_entry};
 use crate::error::{Error, Result};
 use crate::ids::{EntryId, EntryIndex, SegmentId, ShardId};
 
-/// Whether the index from the checkpoint reflects a record.
+/// Whether the index loaded from the checkpoint already includes a record's effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Coverage {
     Reflected,
-    /// Not known to be reflected.
+    /// The checkpoint may or may not include the record's effect.
     Unknown,
 }
 
 impl Coverage {
-    /// The coverage of a record at `offset`, if the checkpoint covers the segment up to `covered`.
+    /// Classifies the record at `offset`, given that the checkpoint covers its segment up to the
+    /// offset `covered`.
     pub fn of(offset: u64, covered: u64) -> Coverage {
         if offset < covered { Coverage::Reflected } else { Coverage::Unknown }
     }
 }
 
-/// The replicated logs, as far as the log was read.
+/// The replicated logs reconstructed so far during replay.
 #[derive(Debug, Default)]
 pub struct Replayed {
     logs: BTreeMap<ShardId, FoundLog>,
 }
 
-/// The log of one shard, as far as it was read.
+/// One shard's log as reconstructed so far during replay.
 #[derive(Debug, Default)]
 struct FoundLog {
     state: State,
-    /// The segment with the newest state.
+    /// The segment that contains the shard's most recently read state record.
     state_from: Option<SegmentId>,
     /// The newest committed entry.
     committed: Option<EntryIndex>,
-    /// The oldest entries: they are committed, and the index reflects them.
+    /// The oldest entries, which are committed and already applied to the index.
     reflected: Places,
-    /// All later records that may be entries of this log, in the order in which they were written.
+    /// The subsequent entries in write order, which may still turn out to have been truncated.
     entries: VecDeque<(Place, Coverage)>,
 }
 
 impl FoundLog {
-    /// Removes the entries that are `gone`. Returns those that `took_effect` and must still be
-    /// applied.
+    /// Removes the entries that match `gone`. Returns those that also match `took_effect` and have
+    /// yet to be applied to the index.
     fn take_out(
         &mut self,
         gone: impl Fn(&Place) -> bool,
@@ -85,7 +92,7 @@ impl FoundLog {
             }
             !gone
         });
-        // A log loses entries only at its ends.
+        // Purging and truncation remove entries only from the two ends of a log.
         while self.reflected.get(0).is_some_and(|first| gone(&first)) {
             self.reflected.remove_first(1, |_, _| ());
         }
@@ -95,7 +102,8 @@ impl FoundLog {
         due
     }
 
-    /// Returns the next committed entries that must be applied, and marks them as reflected.
+    /// Marks newly committed entries as applied, and returns those that the caller must apply to
+    /// the index.
     fn take_committed(&mut self) -> Vec<Place> {
         let mut due = Vec::new();
         while self.entries.front().is_some_and(|(place, _)| Some(place.id.index) <= self.committed)
@@ -109,16 +117,16 @@ impl FoundLog {
         due
     }
 
-    /// An entry that a checkpoint reflects, and that is not dead, was applied. So it and all
-    /// earlier entries are committed.
+    /// Advances the commit index using the checkpoint. An entry that the checkpoint covers and that
+    /// was not truncated must have been applied, so it and all earlier entries are committed.
     fn note_reflected(&mut self) {
         let last = self.entries.iter().rev().find(|(_, coverage)| *coverage == Coverage::Reflected);
         let last = last.map(|(place, _)| place.id).or(self.reflected.last_id());
         self.committed = self.committed.max(last.map(|id| id.index));
     }
 
-    /// Takes all entries after the last gap left by corruption. The others are useless without the
-    /// missing ones.
+    /// Takes the entries that follow the last gap caused by corruption. Earlier entries are useless
+    /// without the missing ones.
     fn take_consecutive(&mut self) -> Places {
         let mut all = std::mem::take(&mut self.reflected);
         self.entries.drain(..).for_each(|(place, _)| all.push(place));
@@ -130,7 +138,7 @@ impl FoundLog {
         all
     }
 
-    /// The newest entry known to be committed.
+    /// Returns the ID of the newest entry known to be committed.
     fn last_committed(&self, entries: &Places) -> Option<EntryId> {
         let mut ids = entries.range(0..entries.count()).map(|place| place.id);
         ids.rfind(|id| Some(id.index) <= self.committed).max(self.state.committed)
@@ -138,7 +146,7 @@ impl FoundLog {
 }
 
 impl Replayed {
-    /// Adds an entry. Returns the entries that must be applied now.
+    /// Processes a replayed entry, and returns the entries that are now ready to be applied.
     pub fn entry(
         &mut self,
         shard: ShardId,
@@ -153,7 +161,7 @@ impl Replayed {
         if is_certain { log.take_committed() } else { Vec::new() }
     }
 
-    /// Adds a state. Returns the entries that must be applied now.
+    /// Processes a replayed state record, and returns the entries that are now ready to be applied.
     pub fn state(&mut self, shard: ShardId, state: State, segment: SegmentId) -> Vec<Place> {
         #[cfg(feature = "simulation")]
         let state = without_truncations(state);
@@ -167,8 +175,8 @@ impl Replayed {
                 || is_dead(place)
         };
         let mut due = log.take_out(is_gone, |place| !is_dead(place));
-        // The state includes everything committed before it. A lower value belongs to another
-        // replica.
+        // Overwrite the commit index instead of taking the maximum. A state record covers all
+        // earlier commits, so a lower value means that it belongs to a different replica.
         log.committed = state.committed.map(|id| id.index).max(purged);
         log.state = state;
         log.state_from = Some(segment);
@@ -176,7 +184,7 @@ impl Replayed {
         due
     }
 
-    /// Returns the remaining committed entries after the whole log was read.
+    /// Returns the committed entries that remain to be applied once the whole log has been read.
     pub fn take_rest(&mut self) -> Vec<Place> {
         let logs = self.logs.values_mut();
         logs.flat_map(|log| {
@@ -218,7 +226,8 @@ impl Replayed {
     }
 }
 
-/// Removes the truncations from a state, if this bug is injected.
+/// Drops the truncated ranges from `state` if the simulation has injected the `TruncationForgotten`
+/// bug.
 #[cfg(feature = "simulation")]
 fn without_truncations(mut state: State) -> State {
     use crate::planted::{Planted, is_planted};
@@ -229,7 +238,8 @@ fn without_truncations(mut state: State) -> State {
     state
 }
 
-/// Finds the newest applied configuration, if it is newer than the one in the state.
+/// Updates the log's configuration if an applied entry carries a newer one than the state record
+/// does.
 fn find_config(log: &mut ShardLog) -> Result<()> {
     let next = log.applied.map_or(EntryIndex(0), |applied| applied.index.next());
     let known = log.state.config.as_ref().map_or(EntryIndex(0), |(id, _)| id.index.next());

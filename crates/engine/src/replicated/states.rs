@@ -1,5 +1,5 @@
-//! Writes the states of replicated logs. The newest segment of the log has the states of all
-//! shards, so that older segments can be removed.
+//! Writes the state records of replicated logs. The state of every shard is repeated in the newest
+//! segment, so that older segments can be removed.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::store::batch::WriteBatch;
 use crate::store::deadline::DeadlineDraft;
 
 impl LockedLogs<'_> {
-    /// Changes the state of `shard`.
+    /// Applies `change` to the state of `shard` and appends the result to the log.
     pub(super) fn change_state(
         &mut self,
         shard: ShardId,
@@ -29,14 +29,14 @@ impl LockedLogs<'_> {
         self.write_state(shard, state)
     }
 
-    /// Writes the new state of a shard. Also writes all other states if the segment does not have
-    /// them.
+    /// Writes a shard's new state. If the active segment does not yet contain the states of all
+    /// shards, writes those too.
     pub(super) fn write_state(&mut self, shard: ShardId, state: State) -> Result<()> {
         self.write_together(vec![(shard, state)], &WriteBatch::default())
     }
 
-    /// Writes new states and effects that belong to no entry as one batch. The index reflects them
-    /// on return.
+    /// Atomically writes new shard states together with writes that belong to no entry. The writes
+    /// are visible in the index when this returns.
     pub(super) fn write_together(
         &mut self,
         states: Vec<(ShardId, State)>,
@@ -100,18 +100,18 @@ impl LockedLogs<'_> {
         Ok(())
     }
 
-    /// Ensures that the active segment has the states of all shards, so that older states are not
-    /// needed.
+    /// Ensures that the active segment contains the state of every shard, which makes older state
+    /// records obsolete.
     pub fn keep_states(&mut self) {
         let active = self.appender.active().map(|segment| segment.id);
         if self.tables.states_from != active {
-            // After a failure, for example on a full disk, the next write tries again. Until then
-            // no segment is removed.
+            // A failure, such as a full disk, can be ignored. The next write retries, and no
+            // segment is removed until it succeeds.
             let _ = self.write_states();
         }
     }
 
-    /// Writes the states of all shards, so that the next opening knows what is committed now.
+    /// Writes the state of every shard, so that recovery finds the current commit indexes.
     pub fn write_states(&mut self) -> Result<()> {
         self.forget_dead();
         let state = |(shard, log): (&ShardId, &super::tables::ShardLog)| RecordDraft::State {
@@ -120,7 +120,7 @@ impl LockedLogs<'_> {
         };
         let records: Vec<RecordDraft<'_>> = self.tables.shards.iter().map(state).collect();
         if records.is_empty() {
-            // There was no space for the first replica.
+            // There are no shards yet, because creating the first replica failed for lack of space.
             return Ok(());
         }
         let written = write(&mut self.appender, &records)?;
@@ -131,14 +131,15 @@ impl LockedLogs<'_> {
     }
 
     pub(super) fn note_states(&mut self, written: &Written) {
-        // Only the newest states are read, so compaction need not keep these.
+        // Count state records as stale immediately. Only the newest ones matter, so compaction
+        // never needs to copy them.
         written.segment.add_stale(written.length);
         self.tables.newest_state =
             Some((Arc::clone(&written.segment), written.offset + written.length));
         self.note_reflected(std::iter::once(&written.segment));
     }
 
-    /// Drops ranges of dead sequences if none of their records can still exist.
+    /// Forgets truncated sequence ranges whose records can no longer exist in any segment.
     fn forget_dead(&mut self) {
         if self.tables.shards.values().all(|log| log.state.dead.is_empty()) {
             return;
@@ -148,7 +149,8 @@ impl LockedLogs<'_> {
         let mut born: Vec<Sequence> = logs.map(|segment| segment.born).collect();
         born.sort();
         let may_hold = |dead: &Dead, number: usize| {
-            // The next segment may have been created ahead of need.
+            // Use the segment after next as the upper bound, because the next one may have been
+            // created in advance, while this one was still being written.
             let end = born.get(number + 2);
             born[number] <= dead.last && end.is_none_or(|end| dead.first < *end)
         };

@@ -1,4 +1,4 @@
-//! The in-memory state of replicated logs: the place of each entry, and the progress of each log.
+//! The in-memory state of the replicated logs: the location of each entry, and each log's progress.
 //!
 //! ```text
 //!  shard 3:   purged ──┐      applied ──┐   committed ──┐
@@ -9,11 +9,12 @@
 //! ```
 //!
 //! # Invariants
-//! - The entries of a shard have consecutive indexes, starting after `purged`.
-//! - `purged ≤ applied ≤ committed`. After an opening, `committed` may be lower, as it is read from
-//!   the log.
-//! - `pending` has the first unapplied entry of each shard in each segment.
-//! - Each entry is counted in its segment, so that compaction does not rewrite the segment.
+//! - A shard's entries have consecutive indexes, starting after `purged`.
+//! - `purged ≤ applied ≤ committed`. `committed` may be lower after a restart, because it is
+//!   recovered from the log.
+//! - `pending` contains the first unapplied entry of each shard in each segment.
+//! - Each segment counts the retained entries that it contains, which prevents compaction from
+//!   rewriting it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,7 +36,7 @@ fn pending_key(place: &Place) -> PendingKey {
 /// The replicated log of one shard.
 #[derive(Debug, Default)]
 pub struct ShardLog {
-    /// The content of its newest state record, or of the next one.
+    /// The shard's current state, which may be ahead of its latest state record.
     pub state: State,
     /// The newest applied entry.
     pub applied: Option<EntryId>,
@@ -43,34 +44,34 @@ pub struct ShardLog {
 }
 
 impl ShardLog {
-    /// Whether this node has a replica.
+    /// Returns whether this node currently has a replica of the shard.
     pub fn is_here(&self) -> bool {
         self.state.presence == Presence::Here
     }
 
-    /// The newest entry that was not truncated. It may be purged.
+    /// Returns the ID of the last entry in the log, even if that entry has been purged.
     pub fn last(&self) -> Option<EntryId> {
         self.entries.last_id().or(self.state.purged)
     }
 
-    /// The place of an entry, if it is kept.
+    /// Returns the location of the entry at `index`, or `None` if it is not retained.
     pub fn place(&self, index: EntryIndex) -> Option<Place> {
         let first = self.entries.first_id()?.index;
         self.entries.get(usize::try_from(index.0.checked_sub(first.0)?).ok()?)
     }
 
-    /// The number of kept entries before `index`.
+    /// Returns the number of retained entries before `index`.
     pub fn count_before(&self, index: EntryIndex) -> usize {
         let first = self.entries.first_id().map_or(0, |id| id.index.0);
         index.0.saturating_sub(first).min(self.entries.count() as u64) as usize
     }
 
-    /// The number of kept entries that are applied.
+    /// Returns the number of retained entries that have been applied.
     pub fn count_applied(&self) -> usize {
         self.applied.map_or(0, |applied| self.count_before(applied.index.next()))
     }
 
-    /// The places of the entries with indexes from `from` to below `to`.
+    /// Iterates over the locations of the entries with indexes in `from..to`.
     pub fn places(
         &self,
         from: EntryIndex,
@@ -79,7 +80,7 @@ impl ShardLog {
         self.entries.range(self.count_before(from)..self.count_before(to))
     }
 
-    /// The positions of the entries in a segment.
+    /// Returns the range of positions of this log's entries that are stored in the given segment.
     fn positions_in(&self, id: SegmentId) -> std::ops::Range<usize> {
         self.entries.end_of_segments(|it| it.id < id)
             ..self.entries.end_of_segments(|it| it.id <= id)
@@ -89,19 +90,22 @@ impl ShardLog {
 /// The replicated logs of all shards.
 #[derive(Debug, Default)]
 pub struct Tables {
-    /// Removed replicas stay in the map, so that their records stay dead.
+    /// The log of each shard. Removed replicas stay in the map so that their truncated records are
+    /// still recognized.
     pub shards: BTreeMap<ShardId, ShardLog>,
     pending: BTreeSet<PendingKey>,
-    /// The first segment from which on the log contains the state of every shard.
+    /// The segment starting from which the log contains a state record for every shard.
     pub states_from: Option<SegmentId>,
-    /// The end of the newest state record, if it was written since the store was opened.
+    /// The segment and end offset of the newest state record, if one has been written since the
+    /// store was opened.
     pub newest_state: Option<(Arc<Segment>, u64)>,
-    /// Whether an entry was applied since the states of all shards were written.
+    /// Whether any entry has been applied since the states of all shards were last written.
     pub has_unstored_commits: bool,
 }
 
 impl Tables {
-    /// Appends an entry. The index reflects it if its log has applied it.
+    /// Adds an entry to the end of a shard's log, and tracks it as pending unless it has already
+    /// been applied.
     pub fn push(&mut self, shard: ShardId, place: Place) {
         place.segment.hold_entry();
         let log = self.shards.entry(shard).or_default();
@@ -117,7 +121,7 @@ impl Tables {
         log.entries.push(place);
     }
 
-    /// Records that the index reflects the next entries of a shard.
+    /// Records that these entries, the next in the shard's log, have been applied to the index.
     pub fn reflect(&mut self, shard: ShardId, places: &[Place]) {
         for place in places {
             self.pending.remove(&pending_key(place));
@@ -128,7 +132,7 @@ impl Tables {
         }
     }
 
-    /// Removes the entries up to `index`. Their header records are then stale.
+    /// Removes the entries up to and including `index`, and counts their header records as stale.
     pub fn drop_until(&mut self, shard: ShardId, index: EntryIndex) {
         let log = self.shards.entry(shard).or_default();
         log.entries.remove_first(log.count_before(index.next()), |place, count| {
@@ -137,7 +141,8 @@ impl Tables {
         });
     }
 
-    /// Removes the unapplied entries from position `from` on, and returns their segments.
+    /// Removes the unapplied entries at position `from` and later, and returns the segments that
+    /// held them.
     pub fn drop_from(&mut self, shard: ShardId, from: usize) -> Vec<Arc<Segment>> {
         let log = self.shards.entry(shard).or_default();
         let mut segments = BTreeMap::new();
@@ -152,25 +157,25 @@ impl Tables {
         segments.into_values().collect()
     }
 
-    /// The offset below which the index reflects a segment whose records end at `end`.
+    /// Returns the offset of the first unapplied entry in `segment`, or `end` if there is none.
     pub fn reflected_end(&self, segment: SegmentId, end: u64) -> u64 {
         let first = self.pending.range((segment, 0, Sequence(0))..).next();
         first.filter(|(of, ..)| *of == segment).map_or(end, |(_, offset, _)| *offset)
     }
 
-    /// The newest sequence up to which the index reflects all records. `last` is the last sequence
-    /// of the log.
+    /// Returns the sequence number up to which all records have been applied to the index. `last`
+    /// is the last sequence number in the log.
     pub fn reflected(&self, last: Sequence) -> Sequence {
         self.pending.first().map_or(last, |(.., first)| Sequence(first.0 - 1))
     }
 
-    /// Whether a record of `shard` was truncated.
+    /// Returns whether the record of `shard` with this sequence number was truncated.
     pub fn is_dead(&self, shard: ShardId, sequence: Sequence) -> bool {
         self.shards.get(&shard).is_some_and(|log| log.state.is_dead(sequence))
     }
 }
 
-/// The replicated logs behind a lock.
+/// The in-memory state of all replicated logs, protected by a mutex.
 #[derive(Debug, Default)]
 pub struct Replicas {
     in_use: AtomicBool,
@@ -183,7 +188,7 @@ impl Replicas {
         Replicas { in_use, tables: Mutex::new(tables) }
     }
 
-    /// Whether the store has or had replicated logs.
+    /// Returns whether the store has, or ever had, a replicated log.
     pub fn in_use(&self) -> bool {
         self.in_use.load(Ordering::Acquire)
     }
@@ -197,8 +202,8 @@ impl Replicas {
         self.in_use.store(true, Ordering::Release);
     }
 
-    /// The offset below which the index reflects `segment`. The index already reflects all its
-    /// records that belong to no entry.
+    /// Returns the offset up to which `segment` has been applied to the index. Assumes that all of
+    /// its records outside replicated entries have been applied.
     pub fn reflected_end(&self, segment: &Segment) -> u64 {
         if !self.in_use() {
             return segment.end();
@@ -207,13 +212,13 @@ impl Replicas {
         tables.reflected_end(segment.id, segment.end())
     }
 
-    /// The newest sequence up to which the index reflects all records. It must already reflect all
-    /// records up to `last` that belong to no entry.
+    /// Returns the sequence number up to which all records have been applied to the index. Records
+    /// outside replicated entries must already be applied up to `last`.
     pub fn reflected(&self, last: Sequence) -> Sequence {
         if self.in_use() { self.lock().reflected(last) } else { last }
     }
 
-    /// The segment with the oldest entry that the index does not reflect.
+    /// Returns the segment that contains the oldest unapplied entry.
     pub fn first_pending(&self) -> Option<SegmentId> {
         if !self.in_use() {
             return None;
@@ -221,8 +226,8 @@ impl Replicas {
         self.lock().pending.first().map(|(segment, ..)| *segment)
     }
 
-    /// Whether `segment` can be removed without losing the state of a replicated log, because newer
-    /// states of all shards are on disk in later segments.
+    /// Returns whether `segment` can be removed without losing the state of a replicated log, which
+    /// requires that later segments durably store newer states for all shards.
     pub fn may_lose_states_of(&self, segment: &Segment) -> bool {
         if !self.in_use() || segment.role == Role::Survivors {
             return true;
@@ -232,7 +237,7 @@ impl Replicas {
         is_synced && tables.states_from.is_some_and(|from| segment.id < from)
     }
 
-    /// The last entry of each log in this segment.
+    /// Returns the index of each shard's last retained entry in `segment`.
     pub fn entries_in(&self, segment: SegmentId) -> Vec<(ShardId, EntryIndex)> {
         let tables = self.lock();
         let last = |log: &ShardLog| {
@@ -242,7 +247,7 @@ impl Replicas {
         tables.shards.iter().filter_map(|(shard, log)| Some((*shard, last(log)?))).collect()
     }
 
-    /// The last entry of each log before `segment`.
+    /// Returns the index of each shard's last retained entry before `segment`.
     pub fn entries_before(&self, segment: SegmentId) -> BTreeMap<ShardId, EntryIndex> {
         let tables = self.lock();
         let last = |log: &ShardLog| {
@@ -252,7 +257,7 @@ impl Replicas {
         tables.shards.iter().filter_map(|(shard, log)| Some((*shard, last(log)?))).collect()
     }
 
-    /// The entries in this segment that the index does not reflect.
+    /// Returns the entries in `segment` that have not been applied to the index.
     pub fn unapplied_in(&self, segment: SegmentId) -> Vec<Place> {
         let tables = self.lock();
         let unapplied = tables.shards.values().flat_map(|log| {
@@ -262,7 +267,8 @@ impl Replicas {
         unapplied.collect()
     }
 
-    /// Whether the next opening must read all of `segment`, even if the index reflects it.
+    /// Returns whether recovery must read all of `segment` to rebuild the replicated logs, even if
+    /// the checkpoint covers it.
     pub fn needs_whole(&self, segment: &Segment) -> bool {
         if !self.in_use() || segment.role != Role::Log {
             return false;
@@ -271,7 +277,7 @@ impl Replicas {
         segment.holds_entries() || from.is_none_or(|from| segment.id >= from)
     }
 
-    /// Whether a record of `shard` was truncated.
+    /// Returns whether the record of `shard` with this sequence number was truncated.
     pub fn is_dead(&self, shard: ShardId, sequence: Sequence) -> bool {
         self.in_use() && self.lock().is_dead(shard, sequence)
     }

@@ -1,4 +1,4 @@
-//! What only the inside can try: compaction as it runs in the background.
+//! Tests of replicated logs that need access to internals, such as stepping background compaction.
 
 mod random;
 
@@ -25,7 +25,8 @@ fn id(index: u64) -> EntryId {
     EntryId { term: Term(1), index: EntryIndex(index) }
 }
 
-/// What compaction takes away once it was purged must not be asked for after a power cut.
+/// If compaction deletes purged entries, recovery must not expect to find them after a power
+/// failure.
 #[test]
 fn a_purge_is_on_the_disk_before_compaction_relies_on_it() {
     let disk = SimDisk::new();
@@ -57,7 +58,8 @@ fn a_purge_is_on_the_disk_before_compaction_relies_on_it() {
     assert!(rewritten > 0, "in the end there was something to compact");
 }
 
-/// What was rewritten while the remove was in the log but had not taken effect is older than it.
+/// A value that compaction copies while its removal is logged but unapplied is still older than the
+/// tombstone, and must not be resurrected.
 #[test]
 fn a_tombstone_outlives_what_was_rewritten_before_it_took_effect() {
     let disk = SimDisk::new();
@@ -71,7 +73,8 @@ fn a_tombstone_outlives_what_was_rewritten_before_it_took_effect() {
     append(0, &batch);
     log.apply(EntryIndex(0)).unwrap();
     log.purge(id(0)).unwrap();
-    // Live values, and in each segment something to rewrite it for.
+    // Fill several segments with live values, adding stale vote records to make each worth
+    // compacting.
     for number in 0..30 {
         store.set(format!("live{number}"), vec![b'x'; 300]).unwrap();
         log.save_vote(b"1").unwrap();
@@ -97,7 +100,8 @@ fn a_tombstone_outlives_what_was_rewritten_before_it_took_effect() {
     }
 }
 
-/// Found by the simulation: one shard waits for a majority while another goes on.
+/// Regression test from the simulation: one shard waits for a quorum while another keeps applying
+/// entries.
 #[test]
 fn what_was_removed_stays_so_though_an_older_entry_of_another_shard_waits() {
     let disk = SimDisk::new();
@@ -131,7 +135,8 @@ fn what_was_removed_stays_so_though_an_older_entry_of_another_shard_waits() {
     }
 }
 
-/// A mapping that met a bad sector is not trusted any more, and what it showed is read again from the device.
+/// After a memory mapping hits a bad sector, records are reread from the device. That retry must
+/// not duplicate an entry's effects.
 #[test]
 fn effects_beside_a_bad_sector_are_read_once() {
     let disk = SimDisk::new();
@@ -155,7 +160,8 @@ fn effects_beside_a_bad_sector_are_read_once() {
     assert_eq!(store.stats().keys, 2);
 }
 
-/// It may be met long before a scrub comes by, and concerns one shard of many.
+/// Applying an entry can hit corruption long before a scrub finds it. This must stop only the
+/// affected shard.
 #[test]
 fn corruption_that_an_entry_meets_stops_its_own_log_alone() {
     let disk = SimDisk::new();
@@ -183,20 +189,22 @@ fn corruption_that_an_entry_meets_stops_its_own_log_alone() {
     append(&other, 0, "fine");
     other.apply(EntryIndex(0)).unwrap();
     store.set("beside", "").unwrap();
-    // Once it is repaired, as with what another replica has, the log goes on.
+    // Once the record is repaired, for example from another replica, the log can be applied again.
     disk.flip_bit(segment, place as u64, 0);
     log.apply(EntryIndex(2)).unwrap();
     assert_eq!(store.get("unreadable").unwrap().as_deref(), Some(&b"2"[..]));
     assert_eq!(store.len(), 5);
 }
 
-/// Survivors that were begun before the segment in which an entry waits may learn what came after it.
+/// A compaction output segment that was created before the segment with an unapplied entry can
+/// still receive records that are newer than that entry.
 #[test]
 fn a_removed_key_does_not_come_back_from_behind_a_gap_if_older_survivors_hid_it() {
     hide_behind_a_gap(Gap::Waits);
 }
 
-/// That an entry was applied is known only as long as the process lives, unless it was written down.
+/// A crash can make an applied entry pending again if its commit was not persisted. Removed keys
+/// must stay removed in that case too.
 #[test]
 fn nor_if_the_gap_is_there_again_after_a_kill() {
     hide_behind_a_gap(Gap::OpensAgain);
@@ -243,7 +251,7 @@ fn hide_behind_a_gap(gap: Gap) {
     fill("a");
     store.set("key", "removed later").unwrap();
     fill("b");
-    // What removes it stands among what is rewritten first.
+    // Surround the tombstone with stale data, so that its segment is compacted first.
     fill("c");
     store.remove("key").unwrap();
     fill("c");
@@ -266,8 +274,9 @@ fn hide_behind_a_gap(gap: Gap) {
     }
 }
 
-/// Survivors that were copied while the segment was written in which an entry waits to be committed: what they have
-/// may have been removed there, before that entry, and that is not replayed.
+/// Compaction copies some keys, and they are then removed just before an uncommitted entry in the
+/// active segment. Recovery does not replay those removals, but must not resurrect the keys from
+/// their copies.
 #[test]
 fn a_removed_key_does_not_come_back_from_survivors_behind_a_gap() {
     let mut tried = 0;
@@ -301,7 +310,8 @@ fn a_removed_key_does_not_come_back_from_survivors_behind_a_gap() {
     assert!(tried > 20, "{tried}");
 }
 
-/// Found by the simulation: a snapshot of another shard was installed while shard 0 had entries that were overruled.
+/// Regression test from the simulation: another shard's snapshot was installed while shard 0 had
+/// entries that were later truncated.
 #[test]
 fn what_belongs_to_no_entry_outlives_a_truncation_of_shard_0() {
     let disk = SimDisk::new();
@@ -311,7 +321,8 @@ fn what_belongs_to_no_entry_outlives_a_truncation_of_shard_0() {
         batch.set(key, vec![b'x'; 300]);
         batch
     };
-    // An entry that is never purged keeps its segment, and with it what is removed later.
+    // An unpurged entry keeps its segment alive, including the old value of a key that is removed
+    // later.
     let kept = store.create_replica(ShardId(1)).unwrap();
     let overruled = store.create_replica(ShardId(0)).unwrap();
     kept.append(&[NewEntry { id: id(0), payload: Payload::Effects(&filled("removed")) }]).unwrap();
@@ -341,7 +352,8 @@ fn what_belongs_to_no_entry_outlives_a_truncation_of_shard_0() {
     }
 }
 
-/// A store that is opened from a backup has no leader to say what is committed.
+/// A backup must include the latest commit index, because a restored store has no leader to supply
+/// it.
 #[test]
 fn a_backup_has_what_was_applied_last() {
     let disk = SimDisk::new();
@@ -357,7 +369,8 @@ fn a_backup_has_what_was_applied_last() {
     assert_eq!(backup.get("key").unwrap().as_deref(), Some(&b"value"[..]));
 }
 
-/// An entry that is refused where it is appended stops its log; so it can be asked before.
+/// Rejecting an entry at append time would stall the log, so `check_effects` must predict exactly
+/// which entries are accepted.
 #[test]
 fn what_is_said_of_effects_is_what_a_log_says_of_an_entry() {
     let store = open(&SimDisk::new());

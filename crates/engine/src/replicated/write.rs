@@ -1,4 +1,4 @@
-//! Appends records of replicated logs, and changes the tables with them.
+//! Appends records for replicated logs and keeps the in-memory tables consistent with them.
 //!
 //! Lock order: the appender, then the tables.
 
@@ -48,8 +48,9 @@ impl Draft for RecordDraft<'_> {
         }
     }
 
-    /// The leader refuses writes that grow the store before it creates entries. If a replica
-    /// refused an entry, it would stop, and then removes could not free space.
+    /// Allows replicated records to use reserved disk space. The leader rejects writes that grow
+    /// the store before it creates entries. A replica that rejected an entry would stall, and could
+    /// then no longer apply removals to free space.
     fn claim(&self) -> Claim {
         match self {
             RecordDraft::State { .. } => Claim::Compaction,
@@ -58,18 +59,18 @@ impl Draft for RecordDraft<'_> {
     }
 }
 
-/// Checks that an entry can have these effects. Call this first, because a log that refuses an
-/// entry cannot continue.
+/// Checks that `batch` fits in one log entry. Call this before creating the entry, because a log
+/// that rejects an entry cannot make progress.
 ///
 /// # Errors
-/// [`Error::TooLarge`].
+/// Returns [`Error::TooLarge`] if the batch does not fit.
 pub fn check_effects(batch: &WriteBatch) -> Result<()> {
     let header = encoded_length(ENTRY_HEADER_LENGTH, 0, None);
     let effects = batch.operations().map(|operation| operation.encoded_length());
     check_batch(std::iter::once(header).chain(effects)).map(drop)
 }
 
-/// The place of an appended batch.
+/// The location of a newly appended batch in the log.
 pub(super) struct Written {
     pub(super) segment: Arc<Segment>,
     pub(super) first: Sequence,
@@ -96,24 +97,26 @@ pub(super) fn write(appender: &mut Appender, records: &[RecordDraft<'_>]) -> Res
 }
 
 impl Tables {
-    /// The log of a shard that has a replica on this node.
+    /// Returns the log of `shard`, or an error if this node has no replica of it.
     pub(super) fn replica(&mut self, shard: ShardId) -> Result<&mut super::tables::ShardLog> {
         let log = self.shards.get_mut(&shard).filter(|log| log.is_here());
         log.ok_or(Error::NoReplica { shard })
     }
 }
 
-/// The end of the log and the tables, locked so that they change together.
+/// A guard that locks both the log appender and the replica tables, so that they are updated
+/// atomically.
 pub struct LockedLogs<'a> {
     pub(super) contents: &'a Contents,
     pub(super) replicas: &'a Replicas,
-    // Unlocked in this order.
+    // Fields are dropped in order, so the tables are unlocked before the appender.
     pub(super) tables: MutexGuard<'a, Tables>,
     pub(super) appender: MutexGuard<'a, Appender>,
 }
 
 impl<'a> LockedLogs<'a> {
-    /// Locks the tables, after the appender.
+    /// Locks the replica tables. Taking the appender's guard as an argument enforces the lock
+    /// order.
     pub fn new(
         contents: &'a Contents,
         appender: MutexGuard<'a, Appender>,
@@ -122,14 +125,14 @@ impl<'a> LockedLogs<'a> {
         LockedLogs { contents, replicas, tables: replicas.lock(), appender }
     }
 
-    /// Runs `change` with both locks, unless the store is closed.
+    /// Runs `change` with the appender and the tables locked. Fails if the store is closed.
     pub(super) fn change(
         core: &'a Core,
         change: impl FnOnce(&mut LockedLogs<'a>) -> Result<()>,
     ) -> Result<()> {
         let appender = core.log_end.lock();
-        // Checked under the lock, which closing the store takes as well. Afterwards another process
-        // may own the log.
+        // Check under the appender lock, which closing the store also takes. Once the store is
+        // closed, another process may own the log.
         core.contents.check_open()?;
         let mut logs = LockedLogs::new(&core.contents, appender, &core.replicas);
         change(&mut logs)?;

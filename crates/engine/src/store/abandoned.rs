@@ -1,12 +1,12 @@
-//! Records of keyspaces that were cleared or dropped.
+//! Deferred space accounting for the records of keyspaces that were cleared or dropped.
 //!
 //! ```text
 //!  clear ─▶ index emptied ─▶ places of its records ─ later, with the maintenance lock ─▶ lengths ─▶ stale bytes
 //! ```
 //!
-//! Compaction needs to know how much of each segment is stale. The index has only the places of the
-//! records, and their lengths are in the log. Reading them takes longer than clearing the keyspace,
-//! so the next holder of the maintenance lock does that.
+//! Compaction needs to know how much of each segment is stale. The index stores only record
+//! locations, so the lengths must be read from the log. That takes longer than clearing the
+//! keyspace, so it is left to the next holder of the maintenance lock.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,7 +15,8 @@ use crate::ids::{ALIGNMENT, Location, SegmentId};
 use crate::reclaim::{Guard, pin};
 use crate::store::contents::Contents;
 
-/// The places of records that are stale but not yet counted, as offsets in units of 8 bytes.
+/// Records that have become stale but are not yet included in their segments' stale byte counts.
+/// Their offsets are stored in units of 8 bytes.
 pub struct AbandonedRecords {
     contents: Arc<Contents>,
     places: Mutex<BTreeMap<SegmentId, Vec<u32>>>,
@@ -30,8 +31,8 @@ impl AbandonedRecords {
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes records that the index no longer refers to. The thread has been pinned with `guard`
-    /// since it did.
+    /// Queues records that the index no longer refers to. The caller must have held `guard` since
+    /// before they were removed from the index.
     pub fn add(&self, records: impl Iterator<Item = Location>, guard: &Guard) {
         let mut all: BTreeMap<SegmentId, Vec<u32>> = BTreeMap::new();
         for location in records {
@@ -40,24 +41,25 @@ impl AbandonedRecords {
         }
         let mut abandoned = self.lock();
         for (segment, mut offsets) in all {
-            // The new offsets are not copied: they may take a third of the memory of the index.
+            // Append the old offsets to the new ones to avoid copying the new list, which can be a
+            // third of the size of the index.
             let known = abandoned.entry(segment).or_default();
             offsets.append(known);
             *known = offsets;
         }
     }
 
-    /// Whether records are stale but not yet counted.
+    /// Returns whether any stale records have yet to be counted.
     pub fn exist(&self) -> bool {
         !self.lock().is_empty()
     }
 
-    /// Counts the abandoned records as stale. The caller holds the maintenance lock, so no segment
-    /// is removed meanwhile.
+    /// Adds the queued records to their segments' stale byte counts. The caller must hold the
+    /// maintenance lock, so that no segment is removed concurrently.
     pub fn count(&self) {
         let records = std::mem::take(&mut *self.lock());
         for (segment, mut offsets) in records {
-            // A removed segment has no stale bytes.
+            // A segment that has already been removed needs no accounting.
             let Some(segment) = self.contents.segments.by_id(segment) else { continue };
             offsets.sort_unstable();
             for offset in offsets {

@@ -1,12 +1,13 @@
-//! Applies appended records to the index: the second step of a write. Readers see the changes from
-//! then on.
+//! Applies appended records to the index. This is the second step of a write, and the one that
+//! makes it visible to readers.
 //!
 //! ```text
 //!  changes ─▶ keep the last one for each key ─▶ look up what they replace ─▶ update the index at once ─▶ count stale bytes
 //! ```
 //!
-//! Only the lookup can fail, so the index gets all changes of a batch or none. If a batch changes
-//! several keyspaces, their indexes are locked in the order of the numbers.
+//! Only the lookup can fail, and it happens before anything is published, so a batch is applied
+//! either completely or not at all. If a batch spans several keyspaces, their indexes are locked in
+//! ascending order of keyspace number.
 
 use std::sync::Arc;
 
@@ -24,16 +25,16 @@ use crate::store::contents::Contents;
 use crate::store::meter::{Replacement, Reporter};
 use crate::store::superseded::{shared_tags, superseded};
 
-/// Number of changes by which the prefetching of leaves is ahead. In a large batch, the leaves that
-/// the lookup has loaded are no longer in the CPU cache.
+/// How many changes ahead to prefetch leaves. In a large batch, the leaves loaded by the earlier
+/// lookup have already been evicted from the CPU cache.
 const AHEAD: usize = 4;
 
 impl Contents {
-    /// Applies changes whose records are sufficiently durable.
+    /// Applies changes to the index once their records are as durable as required.
     ///
     /// # Errors
-    /// [`Error::OutcomeUnknown`], which also raises the fence, because the log then has records
-    /// that the index lacks.
+    /// Returns [`Error::OutcomeUnknown`] and fences the store against further writes, because the
+    /// log then contains records that are missing from the index.
     pub fn apply<'a>(
         &self,
         changes: impl Iterator<Item = (&'a [u8], Change)> + Clone,
@@ -45,11 +46,12 @@ impl Contents {
         })
     }
 
-    /// As [`apply`](Contents::apply), but a failed call can be repeated. Readers see all changes at
-    /// the same moment, and only the last one for each key.
+    /// Applies changes like [`apply`](Contents::apply), but allows a failed call to be retried. The
+    /// changes become visible atomically, and only the last change to each key takes effect.
     ///
     /// # Errors
-    /// If a record that may belong to one of the keys cannot be read. The index is then unchanged.
+    /// Fails, leaving the index unchanged, if a record that may belong to one of the keys cannot be
+    /// read.
     pub fn try_apply<'a>(
         &self,
         mut changes: impl Iterator<Item = (&'a [u8], Change)> + Clone,
@@ -65,7 +67,8 @@ impl Contents {
         let shared = shared_tags(changes.clone().map(|(_, change)| change), &superseded);
         let mut later = changes.clone().map(|(_, change)| change).skip(AHEAD);
         for ((key, mut change), is_superseded) in changes.clone().zip(superseded) {
-            // The one entry with this tag may be that of the other key.
+            // If two keys in the batch share a hash tag, the existing entry could belong to either,
+            // so its record must be read.
             change.is_blind &= shared.binary_search(&change.hash.tag()).is_err();
             if let Some(later) = later.next().filter(|later| later.way != Way::UNKNOWN) {
                 indexes.iter().for_each(|index| index.prefetch(&later));
@@ -139,7 +142,7 @@ impl Contents {
         Ok(())
     }
 
-    /// Locks the indexes of all keyspaces that are changed and still exist.
+    /// Locks the index of every keyspace that `changes` touches and that still exists.
     fn lock_indexes<'g>(
         &'g self,
         changes: impl Iterator<Item = Change>,
@@ -156,7 +159,7 @@ impl Contents {
         existing.map(lock).collect()
     }
 
-    /// Adds a change to those of its index. Readers do not see it yet.
+    /// Stages a change in its locked index without making it visible to readers.
     fn prepare(
         &self,
         LockedIndex { keyspace, index, changes }: &mut LockedIndex<'_>,
@@ -174,7 +177,7 @@ impl Contents {
         }
     }
 
-    /// Makes a change in a batch of an ordered index.
+    /// Stages a change in an ordered index's batch, and returns what it replaces.
     fn replace_in_order(
         &self,
         keyspace: &KeyspaceState,
@@ -208,7 +211,8 @@ impl Contents {
         })
     }
 
-    /// What a change replaces in the index. The caller holds the index writer.
+    /// Determines what a change replaces in a hash index. The caller must hold the index's writer
+    /// lock.
     fn replaced(
         &self,
         keyspace: &KeyspaceState,
@@ -218,21 +222,23 @@ impl Contents {
         guard: &Guard,
     ) -> Result<Replaced> {
         if keyspace.is_removed(key, change.sequence) {
-            // The keyspace was cleared, or the range removed, after the record was written.
+            // The keyspace was cleared, or a range containing the key was removed, after this
+            // record was written.
             return Ok(Replaced::Superseded);
         }
         if change.is_blind
             && !self.metering.is_on()
             && let Some((segment, old)) =
                 blind::displaceable(&self.segments, keyspace, (change.hash, key), guard)
-            // After a restart, the index may have records of entries that are applied again.
+            // Only displace an applied record, because after a restart the index may already point
+            // into the entries that are being reapplied.
             && old.offset() < segment.applied()
         {
             return Ok(Replaced::Unread(old));
         }
         let old = match change.old {
-            // If the index still has this location while the thread is pinned, it belongs to the
-            // same key.
+            // The earlier lookup is still valid. While the thread is pinned, a location that is
+            // still in the index must belong to the same key.
             Some((old, length)) if index.contains(change.hash, old) => Some((old, length)),
             _ => {
                 let found = self.find(guard, keyspace, change.hash, key)?;
@@ -245,7 +251,7 @@ impl Contents {
         })
     }
 
-    /// Counts the stale bytes that a change leaves. Called after the index was updated.
+    /// Accounts for the bytes that a change makes stale. Called after the index has been updated.
     fn count(&self, change: &Change, replaced: Replaced, guard: &Guard) {
         let segment = self.segment(change.location, guard);
         match replaced {
@@ -260,11 +266,11 @@ impl Contents {
     }
 }
 
-/// Applies a change to a key whose previous record is known, without reading that record. Returns
-/// false if the record is unknown or was moved.
+/// Applies a change without reading the key's previous record, using the location from an earlier
+/// lookup. Returns `false` if that location is unknown or the record has moved.
 fn replace_known(batch: &mut Batch<'_>, key: &[u8], change: &Change) -> bool {
     match change.old {
-        // If the index still has this location while the thread is pinned, it belongs to the same
+        // While the thread is pinned, a location that is still in the index must belong to the same
         // key.
         Some((old, _)) if old != change.location => match change.kind {
             Kind::Remove => batch.remove_record(key, old),
@@ -274,7 +280,7 @@ fn replace_known(batch: &mut Batch<'_>, key: &[u8], change: &Change) -> bool {
     }
 }
 
-/// Makes the changes visible, all at the same moment.
+/// Makes the staged changes to all indexes visible atomically.
 fn publish(hashed: &mut [(IndexWriter<'_>, Vec<EntryChange>)], ordered: Vec<Batch<'_>>) {
     let changes = hashed.iter_mut().map(|(index, changes)| (index, std::mem::take(changes)));
     let mut changes: Vec<_> = changes.collect();
@@ -294,7 +300,7 @@ fn publish(hashed: &mut [(IndexWriter<'_>, Vec<EntryChange>)], ordered: Vec<Batc
 struct LockedIndex<'a> {
     keyspace: &'a KeyspaceState,
     index: IndexLock<'a>,
-    /// Pending changes of a hashed index. For an ordered index, the lock holds them.
+    /// The staged changes for a hash index. An ordered index stages them in its own batch instead.
     changes: Vec<EntryChange>,
 }
 
@@ -312,17 +318,18 @@ impl LockedIndex<'_> {
     }
 }
 
-/// What a change replaces.
+/// What a change replaces in the index.
 #[derive(Clone, Copy)]
 enum Replaced {
-    /// Readers never see the change: a later one of the same batch replaces it, or the keyspace was
-    /// cleared meanwhile.
+    /// The change never becomes visible, because a later change in the batch overrides it or the
+    /// keyspace has since been cleared.
     Superseded,
-    /// Nothing: the index already reflects this change.
+    /// Nothing is replaced, because the change has already been applied.
     Itself,
-    /// The current record of the key and its length, if it has one.
+    /// The location and length of the key's current record, if it has one.
     Record(Option<(Location, u64)>),
-    /// A record that probably belongs to the key. It is counted when it is verified.
+    /// A record that probably belongs to the key but has not been read. It is counted as stale once
+    /// that is verified.
     Unread(Location),
 }
 

@@ -1,13 +1,15 @@
 //! The two background threads of a store.
 //!
-//! *commit* does short work that writers may wait for. It commits for callers that do not block,
-//! syncs at intervals, creates the next segment ahead of need, seals full ones, and removes keys
-//! whose deadlines have just passed. *maintenance* does long work: checkpoints, compaction,
-//! gathering, and the search for keys that expire. Both stop when the store is closed.
+//! The *commit* thread does short tasks that writers may be waiting for. It commits on behalf of
+//! non-blocking callers, syncs periodically, preallocates the next segment, seals full segments,
+//! and removes keys that have just expired. The *maintenance* thread does long-running work:
+//! checkpoints, compaction, defragmentation, and scanning for expiring keys. Both exit when the
+//! store is closed.
 //!
-//! Both have the same priority as writers. They hold locks that writers need, also while they sync.
-//! On a busy machine, a thread of low priority would hold them for long. Long work pauses instead,
-//! without these locks (see `throttle`).
+//! Both threads run at the same priority as writers to avoid priority inversion. They hold locks
+//! that writers need, even while syncing, and on a busy machine a low-priority thread would hold
+//! them for a long time. Long-running work instead throttles itself by pausing while it holds none
+//! of these locks (see `throttle`).
 
 use std::ffi::OsStr;
 use std::io::ErrorKind;
@@ -28,22 +30,26 @@ use crate::store::contents::Contents;
 use crate::store::core::Core;
 use crate::store::group_commit::{Leader, PanicGuard};
 
-/// How often the maintenance thread runs without being woken.
+/// How long the maintenance thread sleeps between rounds unless it is woken.
 const TICK: Duration = Duration::from_millis(250);
-/// Number of rounds between two checks that the store's files still exist.
+/// Number of maintenance rounds between checks that the store's files still exist.
 const FILE_CHECK_ROUNDS: u32 = 8;
-/// Number of rounds between two checks whether the indexes have freed much memory.
+/// Number of maintenance rounds between checks for freed index memory to return to the operating
+/// system.
 const MEMORY_CHECK_ROUNDS: u32 = 8;
-/// Free memory that ordered indexes may keep in an idle store, in percent of their memory in use.
+/// Free memory that ordered indexes may retain while the store is idle, as a percentage of their
+/// memory in use.
 const TOLERATED_IDLE: u64 = 20;
-/// The same during writes, which use free memory again.
+/// Free memory that ordered indexes may retain under write load, as a percentage of their memory in
+/// use. It is higher than when idle because writes reuse the memory.
 const TOLERATED_BUSY: u64 = 50;
-/// Displaced entries are verified each time the log has grown by 1/n of its size.
+/// Index entries that were replaced without reading their records are verified whenever the log has
+/// grown by its size divided by this number.
 const UNVERIFIED_PART: u64 = 8;
-/// How often the commit thread runs without being woken.
+/// How long the commit thread sleeps between iterations unless it is woken.
 const COMMIT_TICK: Duration = Duration::from_millis(50);
 
-/// The background threads.
+/// Handles to a store's commit and maintenance threads.
 #[derive(Debug, Default)]
 pub struct Threads {
     handles: Mutex<Vec<JoinHandle<()>>>,
@@ -51,10 +57,10 @@ pub struct Threads {
 }
 
 impl Threads {
-    /// Starts both threads.
+    /// Starts the commit and maintenance threads.
     ///
     /// # Errors
-    /// If the operating system cannot start a thread.
+    /// Fails if the operating system cannot spawn a thread.
     pub fn start(core: &Core) -> std::io::Result<Threads> {
         let spawn = |name: &str, body: fn(&Core)| {
             let core = core.clone();
@@ -79,19 +85,22 @@ impl Threads {
         Ok(threads)
     }
 
-    /// Whether the current thread is one of them. That is the case in a completion function.
+    /// Returns whether the caller is running on one of the background threads, as a completion
+    /// callback does.
     pub fn are_here(&self) -> bool {
         self.ids.contains(&std::thread::current().id())
     }
 
-    /// Stops both threads and waits for them.
+    /// Signals both background threads to stop and waits for them to exit.
     pub fn stop(&self, core: &Core) {
         core.signals.stop();
         let handles = std::mem::take(&mut *self.handles.lock().expect("no panic while held"));
         for handle in handles {
-            // A completion function on one of these threads may drop the last handle of the store.
+            // Do not join the current thread. A completion callback on a background thread may have
+            // dropped the last handle to the store.
             if handle.thread().id() != std::thread::current().id() {
-                // A panic there has raised the fence.
+                // The result can be ignored because a panic on that thread has already fenced the
+                // store.
                 let _ = handle.join();
             }
         }
@@ -114,7 +123,8 @@ fn commit_loop(core: &Core) {
         if core.contents.segments.fence.check().is_ok() {
             core.expirer.remove_due();
         }
-        // The maintenance thread may be waiting for the end of a long backup.
+        // Persist the clock from this thread too, because the maintenance thread may be blocked by
+        // a long backup.
         if core.contents.segments.clock.is_ahead_of_record() {
             expiry::record_clock(&core.contents.segments);
         }
@@ -127,8 +137,8 @@ fn commit_loop(core: &Core) {
 fn maintenance_loop(core: &Core) {
     let mut work = Work::default();
     if !core.contents.segments.all().is_empty() {
-        // A restored store has no reserve. After a power failure, another program may
-        // have used its space.
+        // Recreate the disk space reserve. A restored store has none, and after a power failure
+        // another program may have taken its space.
         let _ = core.contents.segments.restore_reserve(0);
     }
     while !core.signals.is_stopping() {
@@ -157,7 +167,7 @@ struct Work {
     idle_rounds: u32,
     sweep: expiry::Sweep,
     gathering: Gathering,
-    /// Whether long work has more steps, so that the next round begins at once.
+    /// Whether long-running work remains, in which case the next round starts immediately.
     has_more: bool,
     /// Size of all indexes at the last check, in bytes.
     index_bytes: u64,
@@ -165,23 +175,24 @@ struct Work {
     returned_at: u64,
 }
 
-/// Stops all writes if files of the open store were deleted. Later writes would be lost when the
-/// process ends.
+/// Fences the store if any of its files have been deleted while it is open, because further writes
+/// would be lost when the process exits.
 fn check_files(core: &Core) {
     let segments = core.contents.segments.all();
     let names = &core.contents.segments.names;
     let files = match core.options.disk.list(names.folder()) {
         Ok(files) => files,
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-        // This error does not mean that files are missing.
+        // Other listing errors do not imply that files are missing.
         Err(_) => return,
     };
-    // The names are sorted, and a large store has thousands of them.
+    // Use binary search, because the names are sorted and a large store has thousands of them.
     let exists = |path: &Path| {
         let name = path.file_name().and_then(OsStr::to_str);
         name.is_some_and(|name| files.binary_search_by(|file| file.as_str().cmp(name)).is_ok())
     };
-    // Compaction also deletes segments, but removes them from the list first.
+    // Compaction unregisters a segment before deleting it, so only a missing segment that is still
+    // registered is a problem.
     let is_deleted = |segment: &Arc<Segment>| {
         !exists(&segment.path) && core.contents.segments.by_id(segment.id).is_some()
     };
@@ -191,7 +202,7 @@ fn check_files(core: &Core) {
         None if !exists(&names.manifest()) => names.manifest(),
         None => return,
     };
-    // Check the file itself, because a listing may miss it.
+    // Confirm by checking the file directly, because a directory listing can miss it.
     if core.options.disk.links(&deleted).is_err_and(|error| error.kind() == ErrorKind::NotFound) {
         let error = Error::corrupt(&deleted, 0, "the file was deleted while in use");
         core.contents.segments.fence.raise(&error);
@@ -199,8 +210,9 @@ fn check_files(core: &Core) {
 }
 
 impl Work {
-    /// Does the work that is due. Failures are left for the next round. A full disk may recover,
-    /// corruption is reported when the data is read, and all other errors raise the fence.
+    /// Runs one round of maintenance. Errors are not returned, and failed work is retried in the
+    /// next round: a full disk may recover, corruption is reported when the data is read, and any
+    /// other error fences the store.
     fn round(&mut self, core: &Core) {
         self.rounds = self.rounds.wrapping_add(1);
         if self.rounds.is_multiple_of(FILE_CHECK_ROUNDS) {
@@ -222,13 +234,14 @@ impl Work {
         self.sweep.step(&core.expirer);
         let end = core.options.disk.monotonic() + TICK;
         loop {
-            // Done first, because a checkpoint needs space too.
+            // Free disk space first, because writing a checkpoint needs space too.
             core.compactor.keep_space();
             core.contents.keyspaces.free_unused(tolerated);
             let step = self.gathering.run_bounded(&core.compactor, effort);
             self.has_more = step.is_ok_and(|step| step.is_continue());
             core.compactor.update_pressure();
-            // Checked between segments, because the log grows fastest while compaction is busy.
+            // Consider a checkpoint after each compacted segment, because the log grows fastest
+            // while compaction is busy.
             if core.checkpointer.is_due() {
                 let _ = core.checkpointer.write_slowly();
             }
@@ -237,22 +250,24 @@ impl Work {
             let compacted = core.compactor.run_background(effort);
             let has_compacted = compacted.is_ok_and(|done| done.segments > 0);
             self.has_more |= has_compacted;
-            // Both may take hours, and the other work of a round must not wait for them.
+            // Compaction and defragmentation can take hours, so limit each round to avoid starving
+            // the other tasks.
             let is_over = core.options.disk.monotonic() >= end || core.signals.is_stopping();
             if is_over && has_compacted {
-                // Freeing space comes before compression.
+                // Skip compression in this round, because freeing space has priority.
                 return;
             }
             if is_over || !self.has_more {
                 break;
             }
         }
-        // One segment in each round, so that other work never waits for a whole pass.
+        // Compress only one segment per round, so that other tasks never wait for a full pass.
         self.has_more |= core.compactor.shrink_one().is_ok_and(|done| done.segments > 0);
     }
 
-    /// Verifies the displaced entries if they need much memory, or may hide many stale bytes from
-    /// compaction. An idle store verifies any number, which keeps counts quick.
+    /// Verifies the index entries that were replaced without reading their records, if they use too
+    /// much memory or may be hiding many stale bytes from compaction. An idle store always verifies
+    /// them, which keeps key counts fast.
     fn verify_displaced(&mut self, core: &Core, effort: Effort) {
         let Contents { segments, keyspaces, .. } = &*core.contents;
         let appended = core.log_end.lock().appended;
@@ -266,16 +281,16 @@ impl Work {
             self.verified_at = Some(appended);
         } else if is_due() {
             self.verified_at = Some(appended);
-            // A scrub reports unreadable records.
+            // Errors can be ignored here because scrubbing reports unreadable records.
             let _ = blind::verify_all(segments, keyspaces);
         }
     }
 
-    /// Returns the memory of replaced tables and removed chunks to the operating system, if the
-    /// size of the indexes has changed much. The allocator may keep it otherwise.
+    /// Returns freed index memory to the operating system if the size of the indexes has changed
+    /// significantly. The allocator might otherwise hold on to replaced tables and removed chunks.
     fn return_memory(&mut self, core: &Core) {
-        // Uses the size at the last check, because readers may still use memory that was replaced
-        // since.
+        // Use the size from the previous check, because readers may still be using memory that has
+        // been replaced since then.
         let before =
             std::mem::replace(&mut self.index_bytes, core.contents.keyspaces.index_bytes());
         if before.abs_diff(self.returned_at) > (1 << 20) + before / 8 {

@@ -1,20 +1,20 @@
-//! Backup and restore of a whole store.
+//! Backs up and restores a whole store.
 //!
-//! A backup seals all segments and gives each a second name (a hard link) in another directory.
-//! Sealed files never change, so a link is as good as a copy, and takes the same time for any size.
-//! Segments that compaction removes later remain in the backup.
+//! A backup seals all segments and hard-links them into another directory. Sealed files never
+//! change, so a link is as good as a copy and takes the same time regardless of file size. Segments
+//! that compaction later deletes from the store remain in the backup.
 //!
-//! On another file system, where links are impossible, the bytes are copied. The same applies to a
-//! store that was opened read-only, because its open segments cannot be sealed.
+//! The files are copied instead if they cannot be linked, for example across file systems. They are
+//! also copied if the store is read-only, because its open segments cannot be sealed.
 //!
 //! ```text
 //!  DIR/unfinished-copy/   segments, checkpoint, manifest ─▶ all synced ─▶ renamed to DIR/segments
 //! ```
 //!
 //! # Invariants
-//! - `DIR/segments` appears in one step, complete and durable. So an interrupted copy is never
-//!   taken for a store.
-//! - A copy replaces what an interrupted copy left in the same directory, and nothing else.
+//! - `DIR/segments` appears atomically, once it is complete and durable, so an interrupted copy is
+//!   never mistaken for a store.
+//! - A copy overwrites only the leftovers of an interrupted copy in the same directory.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ use crate::recovery::{self, refuse_link};
 use crate::store::KvStore;
 use crate::store::core::Core;
 
-/// Bytes copied at once.
+/// Number of bytes copied per read and write.
 const CHUNK: u64 = 1 << 20;
 /// Approximate size of the directories and the manifest in bytes.
 const OVERHEAD: u64 = 16 << 10;
@@ -40,7 +40,7 @@ const OVERHEAD: u64 = 16 << 10;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BackupReport {
-    /// Number of segments.
+    /// Number of segments that were linked or copied.
     pub segments: u64,
     /// Total size of the segments in bytes.
     pub bytes: u64,
@@ -62,19 +62,20 @@ impl Core {
         let disk = &*self.contents.segments.disk;
         let mut survivors = self.maintenance.lock();
         survivors.seal(&self.contents.segments)?;
-        // A restored node gets no commit index from a leader.
+        // Persist the commit indexes, because a restored node has no leader to learn them from.
         self.save_states()?;
         self.log_end.lock().retire_active_if_used();
         self.syncer.seal_filled()?;
         let mut manifest = {
-            // Segments are sealed one by one. The lock ensures that the manifest shows all of them
-            // at the same moment.
+            // Segments are sealed one at a time, so hold the appender lock to get a consistent view
+            // of all of them.
             let _appender = self.log_end.lock();
             self.contents.segments.manifest()
         };
-        // Segments created since then contain only later writes.
+        // Leave out unsealed segments, which contain only writes made after the backup started.
         manifest.segments.retain(|segment| segment.state == State::Sealed);
-        // No client has seen a key of the backup expire yet, so its clock needs no lead.
+        // No client has seen a key expire in the backup, so its recorded expiry clock does not need
+        // to be set ahead.
         manifest.clock = self.contents.segments.clock.record();
         let total: u64 = manifest.segments.iter().map(|segment| segment.synced).sum();
         let mut report = BackupReport::default();
@@ -88,21 +89,25 @@ impl Core {
             report.segments += 1;
             report.bytes += segment.synced;
         }
-        // The checkpoint is only a cache, and valid only if no segment is missing. So errors are
-        // ignored.
+        // Ignore errors, because the checkpoint is only a cache, and is valid only if no segment is
+        // missing.
         let _ =
             disk.hard_link(&self.contents.segments.names.checkpoint(), &copy.names.checkpoint());
         Ok((manifest, report))
     }
 }
 
-/// Copies the backup, or closed store, in `from` to `to`, which must be empty or missing. First
-/// reads and checks all of it. The two stores share no files.
+/// Restores the backup or closed store in `from` to `to`, which must be empty or not exist. The
+/// source is fully verified first, and the two stores share no files afterwards.
 ///
 /// # Errors
-/// [`Error::NoStore`], [`Error::UnfinishedCopy`] if the backup was interrupted,
-/// [`Error::NotEmpty`], [`Error::Corrupt`] if the backup is not intact, [`Error::Locked`] if it is
-/// open, [`Error::CopyTooLarge`] if the disk of `to` is too small, [`Error::Io`].
+/// - [`Error::NoStore`] if `from` contains no store.
+/// - [`Error::UnfinishedCopy`] if the backup was interrupted.
+/// - [`Error::NotEmpty`] if `to` is not empty.
+/// - [`Error::Corrupt`] if the backup is damaged.
+/// - [`Error::Locked`] if the source is open.
+/// - [`Error::CopyTooLarge`] if the destination disk has too little space.
+/// - [`Error::Io`] if disk access fails.
 pub fn restore(
     from: impl AsRef<Path>,
     to: impl AsRef<Path>,
@@ -112,7 +117,7 @@ pub fn restore(
     let from = from.as_ref();
     let to = to.as_ref();
     let verified = crate::store::verify::verify_directory(from, options, |_| {})?;
-    // The checkpoint is only a cache and is not copied.
+    // Ignore corruption in the checkpoint, which is only a cache and is not copied.
     let names = recovery::find(&*options.disk, from)?;
     let checkpoint = names.map(|names| names.checkpoint());
     let matters = |error: &Error| match error {
@@ -128,7 +133,7 @@ pub fn restore(
     Ok(report)
 }
 
-/// Opens the store to copy read-only. A store of the old format is converted first.
+/// Opens the source store read-only, unless it is in the KVS1 format and must be converted first.
 fn open_source(directory: &Path, options: &Options) -> Result<KvStore> {
     match KvStore::open_with(directory, options.clone().access(StoreAccess::ReadOnly)) {
         Err(Error::NotConverted { .. }) => {
@@ -139,8 +144,8 @@ fn open_source(directory: &Path, options: &Options) -> Result<KvStore> {
     }
 }
 
-/// Copies a store to which nothing is written. Unlike [`KvStore::backup`], this changes nothing in
-/// the store and shares no files with it. All segments of the copy are sealed.
+/// Copies a store that is not being written to. Unlike [`KvStore::backup`], this neither modifies
+/// the source nor shares files with it. All segments in the copy are sealed.
 fn copy_unchanging(
     core: &Core,
     directory: &Path,
@@ -170,8 +175,8 @@ fn copy_unchanging(
     })
 }
 
-/// Refuses a backup by root that would belong to another user than the store does: that user could
-/// read all data.
+/// Prevents root from backing up into a directory that belongs to a user other than the store's
+/// owner, because that user could then read all the data.
 fn refuse_other_owner(core: &Core, directory: &Path) -> Result<()> {
     let disk = &*core.contents.segments.disk;
     match disk.other_owner(directory) {
@@ -187,8 +192,8 @@ fn refuse_other_owner(core: &Core, directory: &Path) -> Result<()> {
     }
 }
 
-/// Creates a store in `directory` with the files that `fill` writes and the manifest that it
-/// returns. After an error, removes all of it.
+/// Creates a store in `directory` from the files that `fill` writes and the manifest that it
+/// returns. Removes the partial copy on failure.
 fn write_copy(
     disk: &dyn Disk,
     directory: &Path,
@@ -204,20 +209,21 @@ fn write_copy(
     written.map_err(|error| copy.abandon(error))
 }
 
-/// A copy that is being written.
+/// An in-progress copy of a store, for a backup or restore.
 struct StoreCopy<'a> {
     disk: &'a dyn Disk,
     directory: &'a Path,
-    /// The names of its files until it is complete.
+    /// The temporary paths that the files use until the copy is complete.
     names: Names,
-    /// Directories to remove if the copy fails, inner ones first.
+    /// The directories to remove if the copy fails, innermost first.
     directories: Vec<PathBuf>,
-    /// Bytes that the copy needs on the disk of `directory`.
+    /// Space that the copy needs on the destination disk, in bytes.
     needed: u64,
 }
 
 impl<'a> StoreCopy<'a> {
-    /// Creates the directories. The target may only contain an interrupted copy.
+    /// Creates the destination directories. The destination must be empty, apart from the leftovers
+    /// of an interrupted copy.
     fn begin(disk: &'a dyn Disk, directory: &'a Path) -> Result<StoreCopy<'a>> {
         if directory.as_os_str().is_empty() {
             let error = io::Error::new(ErrorKind::InvalidInput, "no directory is named");
@@ -248,10 +254,11 @@ impl<'a> StoreCopy<'a> {
         Ok(copy)
     }
 
-    /// Excludes other copies to the same directory. `None` if the file system has no locks.
+    /// Locks the destination against concurrent copies. Returns `None` if the file system does not
+    /// support locks.
     ///
     /// # Errors
-    /// [`Error::Locked`].
+    /// Returns [`Error::Locked`] if another copy is in progress.
     fn lock(&self) -> Result<Option<Box<dyn DiskLock>>> {
         match self.disk.lock_directory_of(&self.names.lock()) {
             Ok(lock) => Ok(Some(lock)),
@@ -276,10 +283,10 @@ impl<'a> StoreCopy<'a> {
         Ok(())
     }
 
-    /// Checks that the disk has space for `bytes` more before they are copied.
+    /// Checks that the destination disk has room for another `bytes` bytes.
     ///
     /// # Errors
-    /// [`Error::DiskFull`].
+    /// Returns [`Error::DiskFull`] if it does not.
     fn require(&mut self, bytes: u64) -> Result<()> {
         self.needed = self.needed.max(bytes + OVERHEAD);
         let free = self.disk.free_space(self.names.folder());
@@ -289,9 +296,10 @@ impl<'a> StoreCopy<'a> {
         Ok(())
     }
 
-    /// Writes the manifest and renames the copy to the name of a store.
+    /// Writes the manifest and atomically renames the folder, which turns the copy into a store.
     fn publish(&self, manifest: &Manifest) -> Result<()> {
-        // This also makes the names of all other files durable.
+        // Saving the manifest syncs the directory, which also makes the other files' directory
+        // entries durable.
         manifest.save(self.disk, &self.names)?;
         let unfinished = self.names.folder();
         let finished = self.directory.join(SEGMENTS);
@@ -299,16 +307,16 @@ impl<'a> StoreCopy<'a> {
         renamed.map_err(|error| Error::io("rename", unfinished, error))?;
         let synced = self.disk.sync_directory(self.directory);
         synced.map_err(|error| {
-            // Renamed back so that it is removed like any other failed copy.
+            // Undo the rename, so that the copy is cleaned up like any other failed one.
             let _ = self.disk.rename(&finished, unfinished);
             Error::io("sync", self.directory, error)
         })
     }
 
-    /// Removes the copy after `error`. Returns the error to report.
+    /// Deletes the partial copy after `error`, and returns the error to report.
     fn abandon(&self, error: Error) -> Error {
         let directory = self.names.folder();
-        // Errors are ignored: the next copy replaces what is left.
+        // Cleanup errors are ignored, because the next copy replaces any leftovers.
         for file in self.disk.list(directory).unwrap_or_default() {
             let _ = self.disk.remove(&directory.join(file));
         }
@@ -321,7 +329,7 @@ impl<'a> StoreCopy<'a> {
             let _ = self.disk.remove_directory(directory);
         }
         match error {
-            // The path excludes errors of the disk of the source.
+            // Check the path to distinguish a full destination disk from a full source disk.
             Error::DiskFull { path } if path.starts_with(self.directory) => Error::CopyTooLarge {
                 path: self.directory.to_owned(),
                 needed: self.needed,
@@ -331,7 +339,8 @@ impl<'a> StoreCopy<'a> {
         }
     }
 
-    /// Free bytes on the disk of the directory, even if the directory does not exist.
+    /// Returns the free space on the destination disk in bytes, even if the directory does not
+    /// exist.
     fn free_space(&self) -> u64 {
         let existing = self.directory.ancestors().find_map(|path| {
             let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
@@ -341,12 +350,12 @@ impl<'a> StoreCopy<'a> {
     }
 }
 
-/// Whether a target with this file counts as empty.
+/// Returns whether a destination directory that contains `file` can still be treated as empty.
 fn is_replaceable(disk: &dyn Disk, directory: &Path, file: &str) -> bool {
     match file {
         // `lost+found` exists in every new ext4 file system.
         "lost+found" | UNFINISHED_COPY => true,
-        // The caches of a server, which it rebuilds.
+        // These directories hold caches that the server rebuilds.
         "search" | "search-graphs" => true,
         _ if is_store_folder(Path::new(file)) => {
             disk.list(&directory.join(file)).is_ok_and(|files| files.is_empty())
@@ -359,15 +368,15 @@ fn is_replaceable(disk: &dyn Disk, directory: &Path, file: &str) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Linked {
     Yes,
-    /// The file system cannot do that, so the file must be copied.
+    /// The file system cannot create the link, so the file must be copied.
     No,
 }
 
 fn link(disk: &dyn Disk, from: &Path, to: &Path) -> Result<Linked> {
     match disk.hard_link(from, to) {
         Ok(()) => Ok(Linked::Yes),
-        // File systems without hard links, or with too many links to this file, return different
-        // errors.
+        // File systems use several different errors to report that hard links are unsupported or
+        // that the file has too many.
         Err(error)
             if matches!(
                 error.kind(),

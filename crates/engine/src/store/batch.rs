@@ -10,10 +10,12 @@ use crate::store::conditional::Expected;
 use crate::store::requirement::{Requirement, Requirements};
 use crate::store::{Keyspace, KvStore};
 
-/// Operations that are written atomically: after a crash, either all of them exist or none.
+/// A group of operations that are written atomically: after a crash, either all of them have taken
+/// effect or none has.
 ///
-/// If a batch has several operations on a key, the last one wins. All records but the last must
-/// start within about 128 MiB. The last value may have the maximum length.
+/// If a batch contains several operations on the same key, the last one wins. The records before
+/// the last one are limited to about 128 MiB in total, while the last value may have the maximum
+/// length.
 ///
 /// ```text
 ///  bytes:      key value key value key …      one allocation for all, kept by `clear`
@@ -21,16 +23,18 @@ use crate::store::{Keyspace, KvStore};
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct WriteBatch {
-    /// The keyspace of the next operation. `None`: the one through which the batch is written.
+    /// The keyspace for subsequent operations. `None` means the keyspace that the batch is
+    /// eventually written through.
     keyspace: Option<KeyspaceNumber>,
-    /// The open store of all keyspaces, if it is known.
+    /// The store that the batch's keyspaces belong to, if known.
     store: Option<OpenStore>,
     bytes: Vec<u8>,
     operations: Vec<Stored>,
     requirements: Vec<Requirement>,
-    /// The end of the last bytes that are not in the order of their operations.
+    /// The end offset of the last key and value that `replace` relocated. Bytes after this offset
+    /// are in operation order.
     moved_end: usize,
-    /// What the caller has declared about the effect of the batch on the size of the store.
+    /// The caller's declaration of whether the batch grows or shrinks the store.
     claim: Option<Claim>,
 }
 
@@ -39,10 +43,10 @@ pub struct WriteBatch {
 pub struct OpenStore(u64);
 
 impl OpenStore {
-    /// No store. A batch gets it if its keyspaces belong to several.
+    /// An ID that matches no store, assigned to a batch whose keyspaces belong to different stores.
     const NONE: OpenStore = OpenStore(0);
 
-    /// An identity that no other store has.
+    /// Returns a new ID that is unique within this process.
     pub fn new() -> OpenStore {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         OpenStore(NEXT.fetch_add(1, Ordering::Relaxed))
@@ -70,19 +74,20 @@ impl From<&Keyspace> for BatchKeyspace {
 }
 
 impl From<&KvStore> for BatchKeyspace {
-    /// The default keyspace.
+    /// Selects the store's default keyspace.
     fn from(store: &KvStore) -> BatchKeyspace {
         BatchKeyspace::from(&**store)
     }
 }
 
-/// An operation. The key and the value are adjacent in the batch's bytes.
+/// The internal form of an operation. Its key and value are stored contiguously in the batch's
+/// buffer.
 #[derive(Clone, Copy, Debug)]
 struct Stored {
     keyspace: Option<KeyspaceNumber>,
     start: usize,
     key_length: usize,
-    /// Maximum length of a value in this place.
+    /// Number of bytes available for the value at its current position in the buffer.
     room: usize,
     effect: StoredEffect,
 }
@@ -99,10 +104,11 @@ impl WriteBatch {
         WriteBatch::default()
     }
 
-    /// Selects the keyspace of all operations and conditions that follow. Those before the first
-    /// call belong to the keyspace through which the batch is written. All keyspaces must belong to
-    /// the store to which the batch is written. Otherwise that fails with
-    /// [`Error::OtherStore`](crate::Error::OtherStore).
+    /// Selects the keyspace for all subsequent operations and conditions.
+    ///
+    /// Anything added before the first call applies to the keyspace that the batch is written
+    /// through. All keyspaces must belong to the store that the batch is written to; otherwise the
+    /// write fails with [`Error::OtherStore`](crate::Error::OtherStore).
     ///
     /// ```
     /// # use aryavarth::{Keyspace, KvStore, WriteBatch};
@@ -125,13 +131,13 @@ impl WriteBatch {
         self
     }
 
-    /// Sets the value of `key`. It does not expire.
+    /// Sets the value of `key`, with no expiry time.
     pub fn set(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> &mut WriteBatch {
         let tag = ValueTag::PLAIN;
         self.push(key.as_ref(), Effect::Set { value: value.as_ref(), tag, expires_at: None })
     }
 
-    /// Sets the value of `key` until `expires_at`, a time of day.
+    /// Sets the value of `key` and makes it expire at the wall-clock time `expires_at`.
     pub fn set_expiring(
         &mut self,
         key: impl AsRef<[u8]>,
@@ -143,13 +149,15 @@ impl WriteBatch {
         self.push(key.as_ref(), Effect::Set { value: value.as_ref(), tag, expires_at })
     }
 
-    /// Removes `key`, whether or not it has a value.
+    /// Removes `key`. It is not an error if the key does not exist.
     pub fn remove(&mut self, key: impl AsRef<[u8]>) -> &mut WriteBatch {
         self.push(key.as_ref(), Effect::Remove)
     }
 
-    /// Makes the whole batch depend on a condition. It is checked together with the write, on the
-    /// state before the batch. If it does not hold, nothing is written, and the error is
+    /// Adds a precondition to the whole batch.
+    ///
+    /// The condition is checked atomically with the write, against the state before the batch. If
+    /// it does not hold, nothing is written and the write fails with
     /// [`Error::Mismatch`](crate::Error::Mismatch).
     ///
     /// ```
@@ -167,7 +175,7 @@ impl WriteBatch {
         self
     }
 
-    /// Adds an operation.
+    /// Appends an operation that applies `effect` to `key`.
     #[inline]
     pub fn push(&mut self, key: &[u8], effect: Effect<'_>) -> &mut WriteBatch {
         let start = self.bytes.len();
@@ -186,12 +194,12 @@ impl WriteBatch {
         self
     }
 
-    /// Replaces the effect of operation `number`.
+    /// Replaces the effect of the operation at index `number`.
     ///
     /// # Panics
-    /// If there is no such operation.
+    /// Panics if `number` is out of bounds.
     pub fn replace(&mut self, number: usize, effect: Effect<'_>) {
-        /// Maximum room for growth that a value gets when it moves, in bytes.
+        /// Maximum spare capacity, in bytes, that a relocated value is given for future growth.
         const SPARE: usize = 512;
         let (value, effect) = match effect {
             Effect::Set { value, tag, expires_at } => {
@@ -219,17 +227,18 @@ impl WriteBatch {
         }
     }
 
-    /// Number of operations.
+    /// Returns the number of operations in the batch.
     pub fn len(&self) -> usize {
         self.operations.len()
     }
 
-    /// Whether the batch has no operations.
+    /// Returns whether the batch contains no operations.
     pub fn is_empty(&self) -> bool {
         self.operations.is_empty()
     }
 
-    /// Total length of keys and values in bytes, with the space that [replaced](WriteBatch::replace) ones have left.
+    /// Returns the total size of the keys and values in bytes, including unused space left by
+    /// [replaced](WriteBatch::replace) operations.
     pub fn bytes(&self) -> u64 {
         self.bytes.len() as u64
     }
@@ -243,7 +252,8 @@ impl WriteBatch {
         }
     }
 
-    /// Removes all operations and conditions, and selects no keyspace. Keeps the allocated memory.
+    /// Removes all operations and conditions and resets the selected keyspace, keeping the
+    /// allocated memory for reuse.
     pub fn clear(&mut self) {
         (self.keyspace, self.store) = (None, None);
         self.operations.clear();
@@ -253,10 +263,11 @@ impl WriteBatch {
         self.claim = None;
     }
 
-    /// Operation `number`, from 0, as it is written through the default keyspace.
+    /// Returns the operation at index `number`, assuming that the batch is written through the
+    /// default keyspace.
     ///
     /// # Panics
-    /// If there is no such operation.
+    /// Panics if `number` is out of bounds.
     #[inline]
     pub fn operation(&self, number: usize) -> Operation<'_> {
         self.operation_in(KeyspaceNumber::DEFAULT, number)
@@ -275,12 +286,14 @@ impl WriteBatch {
         Operation { keyspace: stored.keyspace.unwrap_or(home), key, effect }
     }
 
-    /// All operations, in order, as they are written through the default keyspace.
+    /// Iterates over the operations in order, assuming that the batch is written through the
+    /// default keyspace.
     pub fn operations(&self) -> impl ExactSizeIterator<Item = Operation<'_>> + Clone {
         self.operations_in(KeyspaceNumber::DEFAULT)
     }
 
-    /// All operations, in order, as they are written through the keyspace `home`.
+    /// Iterates over the operations in order, assigning those without an explicit keyspace to
+    /// `home`.
     pub(crate) fn operations_in(
         &self,
         home: KeyspaceNumber,
@@ -288,22 +301,23 @@ impl WriteBatch {
         (0..self.len()).map(move |number| self.operation_in(home, number))
     }
 
-    /// The conditions of the batch if it is written through the keyspace `home`.
+    /// Returns the batch's preconditions, assigning those without an explicit keyspace to `home`.
     pub(crate) fn requirements(&self, home: KeyspaceNumber) -> Requirements<'_> {
         Requirements { home, all: &self.requirements }
     }
 
-    /// Whether the batch neither writes nor requires anything.
+    /// Returns whether the batch has neither operations nor preconditions.
     pub(crate) fn does_nothing(&self) -> bool {
         self.is_empty() && self.requirements.is_empty()
     }
 
-    /// Fails if a keyspace does not belong to `store`.
+    /// Fails if any of the batch's keyspaces belongs to a store other than `store`.
     pub(crate) fn check_store(&self, store: OpenStore) -> Result<()> {
         if self.store.is_none_or(|known| known == store) { Ok(()) } else { Err(Error::OtherStore) }
     }
 
-    /// For writes that check no conditions. Ignoring them would be worse than a panic.
+    /// Panics if the batch has preconditions. Write paths that cannot check them call this, because
+    /// silently ignoring them would be worse.
     pub(crate) fn assert_unconditional(&self) {
         assert!(self.requirements.is_empty(), "this write cannot depend on conditions");
     }
@@ -313,26 +327,29 @@ impl WriteBatch {
     }
 }
 
-/// The use of the reserve on a full disk. The store cannot know whether a new value is a smaller
-/// version of the old one, or part of something that shrinks as a whole, so the caller declares it.
-/// Only `KvStore::write_unsynced` and `KvStore::append` consider the declaration.
+/// Methods that control whether a batch may use the reserved space on a full disk.
+///
+/// The store cannot tell whether a new value is a smaller version of the old one, or part of a
+/// structure that shrinks overall, so the caller declares this with a `Claim`. Only
+/// `KvStore::write_unsynced` and `KvStore::append` honor the declaration.
 #[cfg_attr(not(feature = "server"), doc(hidden))]
 impl WriteBatch {
-    /// Declares the claim of the operations that are added next. The batch as a whole has the weakest
-    /// claim of its parts.
+    /// Declares the claim on reserved disk space for the operations added next. The batch as a
+    /// whole gets the weakest claim of its parts.
     #[inline]
     pub fn declare(&mut self, claim: Claim) {
         let earlier = self.claim.filter(|_| !self.is_empty());
         self.set_claim(earlier.map_or(claim, |earlier| earlier.min(claim)));
     }
 
-    /// Declares the claim of the whole batch, in place of all earlier declarations.
+    /// Sets the whole batch's claim on reserved disk space, overriding earlier declarations.
     #[inline]
     pub fn set_claim(&mut self, claim: Claim) {
         self.claim = Some(claim.min(Claim::Remove));
     }
 
-    /// Returns the declared claim. A batch that only removes keys needs no declaration.
+    /// Returns the batch's claim on reserved disk space. A batch that only removes keys qualifies
+    /// without a declaration.
     pub fn claim(&self) -> Claim {
         let only_removes =
             self.operations.iter().all(|it| matches!(it.effect, StoredEffect::Remove));

@@ -1,13 +1,17 @@
-//! Finds the keys that have changed since a moment, also after a restart. So a [`Watcher`] can keep what
-//! it has derived from the store.
+//! Finds the keys that have changed since a saved position in the log, even across a restart. This
+//! lets a [`Watcher`] update its derived data instead of rebuilding it.
+//!
+//! A bookmark records how far each segment had been applied. Catching up reads only the records
+//! after those offsets, and any new segments.
 //!
 //! ```text
 //!  segment 4 │███████████│   segment 7 │██████░░░░│   segment 9, new │░░░░░│      ░ is read
 //! ```
 //!
-//! Compaction need not wait for a bookmark. It keeps the newest record of each key, with its sequence, and
-//! drops a tombstone only when all other segments were born after it. So each changed key has a record
-//! while one segment from before the bookmark exists.
+//! Bookmarks do not hold back compaction. Compaction keeps each key's newest record with its
+//! original sequence number, and drops a tombstone only when all other segments were created after
+//! it. Every changed key therefore still has a record as long as at least one segment from before
+//! the bookmark exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,23 +26,24 @@ use crate::manifest::Role;
 use crate::record::Kind;
 use crate::replicated::LockedLogs;
 
-/// Number of bytes at the end of the log whose checksum identifies its history.
+/// Number of bytes at the end of the log that are hashed to detect a diverged history.
 const TAIL: u64 = 512;
 
 /// A position in the history of one store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bookmark {
     store: u64,
-    /// All earlier writes were applied.
+    /// A sequence number before which all writes had been applied when the bookmark was taken.
     first_unapplied: Sequence,
     /// For each segment, the offset up to which its records were applied.
     offsets: BTreeMap<SegmentId, u64>,
-    /// For each keyspace, the last sequence that clearing it had removed.
+    /// For each keyspace, the sequence number up to which it had been cleared.
     cleared: BTreeSet<(KeyspaceNumber, Sequence)>,
     tail: Tail,
 }
 
-/// The end of the log that the store must still have.
+/// A fingerprint of the end of the log, which the store must still contain for the bookmark to be
+/// valid.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Tail {
     sequence: u64,
@@ -48,7 +53,7 @@ struct Tail {
 }
 
 impl KvStore {
-    /// The position after all changes that were applied so far.
+    /// Returns a bookmark positioned after all changes applied so far.
     pub fn bookmark(&self) -> Bookmark {
         let segments = &self.contents().segments;
         let first_unapplied = segments.applied();
@@ -63,18 +68,19 @@ impl KvStore {
     }
 
     fn cleared_sequences(&self) -> BTreeSet<(KeyspaceNumber, Sequence)> {
-        // A keyspace is cleared under this lock, and the watcher learns of that before and afterwards.
+        // Keyspaces are cleared under the appender lock, and the watcher is notified both before
+        // and after.
         let _appender = self.core().log_end.lock();
         self.contents().keyspaces.all().iter().map(|it| (it.number, it.removed())).collect()
     }
 }
 
 impl Bookmark {
-    /// Makes all changes durable that readers have seen so far, and returns the bookmark in a form that
-    /// can be stored. It then fits no store that lacks one of them.
+    /// Makes all changes that readers have seen so far durable, and serializes the bookmark. The
+    /// saved bookmark will not match a store that is missing any of those changes.
     ///
     /// # Errors
-    /// Those of [`KvStore::sync`]; [`Error::DiskFull`].
+    /// Returns the errors of [`KvStore::sync`], or [`Error::DiskFull`].
     pub fn save(&self, store: &KvStore) -> Result<Vec<u64>> {
         let core = store.core();
         core.contents.check_open()?;
@@ -96,7 +102,8 @@ impl Bookmark {
         Ok(words)
     }
 
-    /// The inverse of [`save`](Bookmark::save). `None` if `words` are malformed.
+    /// Deserializes a bookmark produced by [`save`](Bookmark::save). Returns `None` if `words` is
+    /// malformed.
     pub fn load(words: &[u64]) -> Option<Bookmark> {
         let (&[store, first, segments, sequence, segment, end, checksum], pairs) =
             words.split_first_chunk()?;
@@ -113,8 +120,8 @@ impl Bookmark {
         })
     }
 
-    /// Number of bytes that [`report_changes`](Bookmark::report_changes) would read. `None` if compaction
-    /// may have removed the last trace of a change.
+    /// Returns the number of bytes that [`report_changes`](Bookmark::report_changes) would read, or
+    /// `None` if compaction may have erased all evidence of some change.
     pub fn distance(&self, store: &KvStore) -> Option<u64> {
         let segments = store.contents().segments.all();
         let keeps_tombstones = |it: &Arc<Segment>| {
@@ -124,12 +131,14 @@ impl Bookmark {
         segments.iter().any(keeps_tombstones).then(|| unread.sum())
     }
 
-    /// Reports each key that has changed since the bookmark, and each cleared keyspace, but no removed
-    /// range. It may report further keys. Compaction waits meanwhile.
+    /// Notifies `watcher` of every key that has changed and every keyspace that has been cleared
+    /// since the bookmark. Range removals are not reported, and some unchanged keys may be.
+    /// Compaction is blocked during the call.
     ///
     /// # Errors
-    /// [`Error::OtherStore`] if the bookmark is of another history; [`Error::ChangesLost`] if it is too old;
-    /// [`Error::Corrupt`], [`Error::Io`], [`Error::Closed`].
+    /// Returns [`Error::OtherStore`] if the bookmark belongs to a different history, or
+    /// [`Error::ChangesLost`] if it is too old. Reading the log can also fail with
+    /// [`Error::Corrupt`], [`Error::Io`] or [`Error::Closed`].
     pub fn report_changes(&self, store: &KvStore, watcher: &dyn Watcher) -> Result<()> {
         store.contents().check_open()?;
         let _no_compaction = store.core().maintenance.lock();
@@ -189,6 +198,6 @@ impl Bookmark {
 fn checksum_before(segment: &Segment, end: u64) -> Result<u64> {
     let start = end.saturating_sub(TAIL);
     let bytes = segment.file().read_copy(start, (end - start) as usize);
-    // Not CRC-32C, in which a record and its own checksum could cancel out.
+    // Avoid CRC-32C here, because a record and its own embedded CRC could cancel each other out.
     Ok(xxhash_rust::xxh3::xxh3_64(&bytes.map_err(|error| segment.read_error(start, error))?))
 }

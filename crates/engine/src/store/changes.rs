@@ -1,8 +1,8 @@
-//! The change stream: reads the writes of a store from its log, in order.
+//! The change stream, which reads a store's writes from its log in order.
 //!
-//! A sequence that is missing between two segments shows that compaction has removed a segment.
-//! [`Options::keep_changes`](crate::Options::keep_changes) delays that. Within a segment, a write is
-//! missing only if the power failed before it was durable.
+//! A gap in the sequence numbers between two segments means that compaction has removed a segment,
+//! which [`Options::keep_changes`](crate::Options::keep_changes) can delay. Within a segment, a
+//! write can be missing only if the power failed before it became durable.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,22 +20,23 @@ use crate::store::contents::retry_if_file_gone;
 use crate::store::{Keyspace, KvStore};
 use crate::{WriteBatch, limits};
 
-/// Bytes of records that are read ahead.
+/// Number of bytes of records to read from the log at a time.
 const READ_AHEAD: u64 = 256 << 10;
-/// Maximum length of a removal besides its key, in bytes.
+/// Maximum size of a tombstone record in bytes, excluding its key.
 const REMOVAL: u64 = 40;
 
-/// A write of one key.
+/// A write to a single key, as reported by the change stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Change {
-    /// The position in the stream. For a new value, also its version.
+    /// The change's position in the stream. If the change sets a value, this is also the value's
+    /// version.
     pub sequence: Sequence,
     /// The [number](Keyspace::number) of the key's keyspace.
     pub keyspace: KeyspaceNumber,
-    /// The key.
+    /// The key that was changed.
     pub key: Vec<u8>,
-    /// What has happened to the key.
+    /// The operation that was performed on the key.
     pub kind: ChangeKind,
     /// Whether this is the last change of its batch or transaction.
     pub ends_batch: bool,
@@ -45,29 +46,32 @@ pub struct Change {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ChangeKind {
-    /// Sets the value.
+    /// The key was set to a new value.
     #[cfg_attr(not(feature = "server"), non_exhaustive)]
     Set {
-        /// The value.
+        /// The key's new value.
         value: Vec<u8>,
-        /// The application's tag of the value.
+        /// The application-defined tag stored with the value.
         tag: ValueTag,
-        /// The time of day at which the key expires, if it does. The expiry is no further change.
+        /// The wall-clock time at which the key expires, if any. The expiry itself is not reported
+        /// as a separate change.
         expires_at: Option<UnixMillis>,
     },
-    /// Keeps the value, and sets the time of day at which it expires.
+    /// The key's wall-clock expiry time was set or cleared, leaving its value unchanged.
     Deadline(Option<UnixMillis>),
-    /// Removes the key, which may have had no value.
+    /// The key was removed. It may not have existed beforehand.
     Remove,
 }
 
-/// The iterator of [`KvStore::changes`]. After it has returned `None`, it returns later writes.
+/// The iterator returned by [`KvStore::changes`]. It is not fused: after returning `None`, it can
+/// be polled again for later writes.
 #[derive(Debug)]
 pub struct Changes {
     store: KvStore,
-    /// The last sequence that was read from the log.
+    /// The sequence number of the last record read from the log.
     last_read: Sequence,
-    /// The segment and the offset at which reading continues; `None` if they must be searched.
+    /// The segment and offset at which to resume reading, or `None` if that position must first be
+    /// located.
     place: Option<(SegmentId, u64)>,
     ahead: VecDeque<Change>,
 }
@@ -78,7 +82,7 @@ impl Changes {
         Changes { store: store.clone(), last_read: after, place: None, ahead: VecDeque::new() }
     }
 
-    /// Reads at least one change, unless there is no newer one.
+    /// Buffers at least one more change, unless the stream has caught up with the log.
     fn read_ahead(&mut self) -> Result<()> {
         let core = self.store.core();
         core.contents.check_open()?;
@@ -89,7 +93,8 @@ impl Changes {
         if self.last_read > newest {
             return Err(self.skip_to(newest));
         }
-        // After a power failure, other writes would get the sequences of unsynced ones.
+        // Report only durable changes. After a power failure, the sequence numbers of unsynced
+        // writes would be reused for different writes.
         if core.options.durability != Durability::Always {
             core.syncer.sync()?;
         }
@@ -107,7 +112,7 @@ impl Changes {
         segment.is_some_and(|segment| !segment.is_sealed())
     }
 
-    /// The next segment with records to read, and the offset of the first one.
+    /// Returns the next segment with unread records, and the offset at which to start reading.
     fn find_place(&self) -> Result<Option<(Arc<Segment>, u64)>> {
         let mut log = self.store.contents().segments.all();
         log.retain(|segment| segment.role == Role::Log && segment.records_length() > 0);
@@ -124,7 +129,7 @@ impl Changes {
         Ok(log.first().map(|segment| (Arc::clone(segment), HEADER_LENGTH)))
     }
 
-    /// Reads changes from `offset` on, up to the sequence `newest`.
+    /// Reads changes starting at `offset`, stopping at the sequence number `newest`.
     fn read_segment(&mut self, segment: &Segment, offset: u64, newest: Sequence) -> Result<()> {
         let file = segment.file();
         let mut scanner = Scanner::new(segment, &*file, offset, segment.end());
@@ -156,7 +161,8 @@ impl Changes {
         Ok(())
     }
 
-    /// Continues after `sequence`, and returns the error for the changes that are skipped.
+    /// Repositions the stream after `sequence`, and returns an error that describes the skipped
+    /// changes.
     fn skip_to(&mut self, sequence: Sequence) -> Error {
         let after = std::mem::replace(&mut self.last_read, sequence);
         self.place = None;
@@ -170,7 +176,8 @@ impl Iterator for Changes {
     fn next(&mut self) -> Option<Result<Change>> {
         if self.ahead.is_empty()
             && let Err(error) = retry_if_file_gone(|| self.read_ahead())
-            // A corrupt record is found again after the changes before it.
+            // Deliver the buffered changes first. The error will recur when reading resumes at the
+            // corrupt record.
             && self.ahead.is_empty()
         {
             return Some(Err(error));
@@ -194,8 +201,8 @@ fn change_of(store: &KvStore, record: &Record<'_>) -> Option<Change> {
     Some(Change { sequence, keyspace, key, kind, ends_batch: record.batch == Batch::Ends })
 }
 
-/// Removes all keys with a record for each, in as few batches as possible. A change of the manifest would
-/// not be in the change stream.
+/// Clears a keyspace by writing a tombstone for each key, in as few batches as possible. Clearing
+/// it through the manifest would not appear in the change stream.
 pub(super) fn remove_each_key(keyspace: &Keyspace) -> Result<()> {
     let mut batch = WriteBatch::new();
     for key in keyspace.keys() {

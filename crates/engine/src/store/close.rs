@@ -1,4 +1,5 @@
-//! Closing a store: syncs acknowledged writes first, then does work that shortens the next opening.
+//! Closes a store: first syncs all acknowledged writes, and then does optional work that speeds up
+//! the next startup.
 
 use std::sync::TryLockError;
 
@@ -9,19 +10,21 @@ use crate::expiry;
 use crate::options::{Durability, Maintenance};
 
 impl Open {
-    /// As [`KvStore::close`](super::KvStore::close).
+    /// Closes the store. This is the implementation of [`KvStore::close`](super::KvStore::close).
     pub(super) fn close(&self) -> Result<()> {
         if let Err(busy @ Error::Busy) = self.core.maintenance.check_may_lock() {
             return Err(busy);
         }
         let mut closed = match self.closed.try_lock() {
             Ok(closed) => closed,
-            // The thread that is closing the store waits for this one.
+            // Another thread is closing the store and waiting for this background thread, so
+            // blocking here would deadlock.
             Err(TryLockError::WouldBlock) if self.threads.are_here() => return Ok(()),
             Err(TryLockError::WouldBlock) => {
                 self.closed.lock().expect("no panic while it is closed")
             }
-            // The thread that was closing the store panicked, and may be dropping it now.
+            // The thread that was closing the store panicked, and may now be dropping the store as
+            // it unwinds.
             Err(TryLockError::Poisoned(_)) => {
                 let cause = "closing the store was broken off".to_owned();
                 return Err(Error::OutcomeUnknown { cause });
@@ -31,16 +34,18 @@ impl Open {
             return outcome.clone();
         }
         if self.core.options.maintenance == Maintenance::OnClose {
-            // Done before the store is marked as closed, because that stops compaction. Errors that
-            // matter occur again below.
+            // Compact before marking the store as closed, which would stop compaction. Any error
+            // that matters will recur in the steps below.
             let _ = self.core.compactor.run_on_close();
         }
         self.core.contents.mark_closed(&self.core.log_end.lock());
         self.threads.stop(&self.core);
-        // Lets the next opening know what is committed without asking a leader.
+        // Persist the commit indexes, so that recovery knows what is committed without asking a
+        // leader.
         let _ = self.core.save_states();
         let ended = self.core.shutdown();
-        // Operations that are still running find their writes synced, and cannot write again.
+        // Operations still in progress will find that their writes have been synced, but cannot
+        // write anything more.
         self.core.contents.segments.close();
         self.core.contents.segments.snapshots.end_all();
         self.core.contents.segments.delete_unneeded();
@@ -53,22 +58,23 @@ impl Open {
 
 impl Drop for Open {
     fn drop(&mut self) {
-        // Callers that need the result call `close`.
+        // `drop` cannot report errors, so callers that need the result must call `close`
+        // explicitly.
         let _ = self.close();
     }
 }
 
 impl Core {
-    /// Syncs and finishes all work. Nothing else uses the store any more.
+    /// Syncs the log and finishes outstanding work. Nothing else may be using the store.
     fn shutdown(&self) -> Result<()> {
         if self.contents.segments.fence.check().is_err() {
-            // Writers that waited for a sync got the error. With other durability settings, the
-            // last writes may still be synced.
+            // The store is fenced. With `Durability::Always`, waiting writers have already received
+            // the error. With other settings, still try to sync the last writes.
             let were_notified = self.options.durability == Durability::Always;
             return if were_notified { Ok(()) } else { self.syncer.sync() };
         }
-        // Acknowledged writes come first. The rest only shortens the next opening, so a full disk
-        // does not matter.
+        // Sync acknowledged writes first. The remaining work only speeds up the next startup, so it
+        // may fail on a full disk.
         self.syncer.sync()?;
         unless_full(self.prepare_next_opening())
     }
@@ -88,12 +94,13 @@ impl Core {
         if let Some(active) = active {
             let file = active.file();
             if file.length() != active.end() {
-                // Done first, because it may free the space that the next steps need.
+                // Truncate the preallocated space first, because the following steps may need it.
                 file.truncate(active.end()).map_err(|e| Error::io("truncate", &active.path, e))?;
                 file.sync().map_err(|e| Error::io("sync", &active.path, e))?;
                 manifest_is_current = false;
             }
-            // Otherwise recovery would take corruption in it for a torn tail.
+            // The manifest must record the segment's synced length, or recovery could mistake
+            // corruption in it for a torn tail.
             manifest_is_current &= active.is_recorded();
         }
         let prepared = self.log_end.lock().take_prepared();

@@ -1,5 +1,8 @@
-//! Compares long values with expected ones before the appender is locked, so that no other writer
-//! waits for a long value to be read.
+//! Compares long values for conditional writes outside the appender lock, so that other writers do
+//! not have to wait while the value is read.
+//!
+//! The comparison is optimistic. Its result is used only if the key still has the same version once
+//! the lock is taken.
 //!
 //! ```text
 //!  read and compare ─▶ lock ─▶ does the key still have this version? ─ yes ─▶ decide
@@ -14,29 +17,30 @@ use crate::store::conditional::Expected;
 use crate::store::newest::{Current, Newest};
 use crate::store::write::BatchWriter;
 
-/// Number of comparisons without the lock. If the value has changed after each of them, it is
-/// compared while the lock is held.
+/// Maximum number of comparisons made outside the lock. If the value changes after each of them, it
+/// is finally compared with the lock held.
 const ATTEMPTS: u32 = 3;
 
-/// The last comparison of a value with the expected one.
+/// The cached result of comparing a key's value with the expected value outside the lock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Comparison {
     attempts: u32,
-    /// The version that was compared, and whether it has the expected value.
+    /// The version that was compared, and whether its value matched.
     result: Option<(Sequence, bool)>,
 }
 
-/// Whether a condition holds.
+/// The result of evaluating a write's precondition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Met,
     Unmet,
-    /// The value is long, and this version was not [compared](Comparison::compare) yet.
+    /// The value is too long to read under the lock, and this version has not been
+    /// [compared](Comparison::compare) yet.
     Unknown,
 }
 
 impl Newest<'_> {
-    /// Whether `current`, the newest value of a key, is as expected.
+    /// Checks whether `current`, the key's newest value, satisfies `expected`.
     pub fn matches(
         &self,
         current: Option<Current>,
@@ -61,8 +65,8 @@ impl Newest<'_> {
 }
 
 impl Comparison {
-    /// Compares the newest value of `key` with the expected one, without holding the lock of the
-    /// appender meanwhile.
+    /// Compares the newest value of `key` with the expected value, without holding the appender
+    /// lock during the comparison.
     pub fn compare(
         &mut self,
         writer: &BatchWriter,
@@ -88,7 +92,7 @@ mod tests {
     use crate::options::Options;
     use crate::store::KvStore;
 
-    /// Whether the value of `key` is as expected, as a writer decides that under the lock.
+    /// Evaluates a value precondition under the appender lock, as a writer would.
     fn verdict(store: &KvStore, expected: &[u8], comparison: Comparison) -> Verdict {
         let appender = store.core().log_end.lock();
         let newest = Newest::new(store.contents(), &appender);

@@ -1,4 +1,4 @@
-//! Values that are compressed with LZ4.
+//! A wrapper type that stores values compressed with LZ4. The first byte identifies the encoding:
 //!
 //! ```text
 //!  [0][the bytes of the value]                   if they would not become shorter
@@ -9,11 +9,14 @@ use crate::store::typed::StoredValue;
 
 const PLAIN: u8 = 0;
 const LZ4: u8 = 1;
-/// One byte of an LZ4 block stands for at most so many.
+/// The maximum LZ4 compression ratio: one compressed byte expands to at most this many.
 const MAX_RATIO: usize = 255;
 
-/// A value that is stored compressed with LZ4, unless that would not make it shorter. Needs the feature
-/// `lz4`. Like any type of a [`TypedKeyspace`](crate::TypedKeyspace), it must be used for all its values.
+/// A wrapper that stores a value compressed with LZ4, unless compression would not make it smaller.
+/// Requires the `lz4` feature.
+///
+/// Like any value type of a [`TypedKeyspace`](crate::TypedKeyspace), it must be used for all values
+/// in the keyspace.
 ///
 /// ```
 /// # use aryavarth::{Compressed, Keyspace, KvStore, TypedKeyspace};
@@ -57,7 +60,7 @@ impl<T: StoredValue> StoredValue for Compressed<T> {
 fn decompress(stored: &[u8]) -> Option<Vec<u8>> {
     let (length, block) = stored.split_first_chunk()?;
     let length = u32::from_le_bytes(*length) as usize;
-    // A value of another type must not decide how much memory is allocated.
+    // Reject impossible lengths, so that a value of another type cannot trigger a huge allocation.
     if length > block.len() * MAX_RATIO {
         return None;
     }

@@ -1,6 +1,9 @@
-//! Conditional writes. Each is decided on the newest state of its key, durable or not, and no other
-//! write can intervene. A refusal is returned only after that state is durable. A change of an
-//! expiry time is such a write, because it must keep the value.
+//! Conditional writes.
+//!
+//! Each condition is evaluated atomically with its write, against the newest state of the key even
+//! if that state is not yet durable. A failed condition is reported only once that state is
+//! durable. Changing an expiry time is also a conditional write, because it must preserve the
+//! current value.
 
 use std::time::Duration;
 
@@ -12,24 +15,25 @@ use crate::store::newest::{Current, Decision};
 use crate::store::turns::Contender;
 use crate::store::{Entry, Keyspace};
 
-/// Short updates of one key often collide a few times, and a turn would slow them.
+/// Number of optimistic attempts before `update` requests exclusive write access. Short updates to
+/// one key often conflict a few times, and blocking other writers sooner would slow them down.
 const UPDATES_WITHOUT_TURN: u64 = 8;
 
-/// What a key must have for a conditional write.
+/// The precondition that a key must satisfy for a conditional write to proceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Expected<'a> {
-    /// The key has no value.
+    /// The key must not exist.
     Absent,
-    /// The key has a value.
+    /// The key must exist, with any value.
     Present,
-    /// The key has this value.
+    /// The key must have exactly this value.
     Value(&'a [u8]),
-    /// The value of the key has this version.
+    /// The key's value must have this version.
     Version(Sequence),
 }
 
-/// Options of [`Keyspace::set_with`].
+/// The precondition, expiry time and tag for [`Keyspace::set_with`].
 ///
 /// ```
 /// # use std::time::Duration;
@@ -53,22 +57,23 @@ pub struct SetOptions<'a> {
 }
 
 impl<'a> SetOptions<'a> {
-    /// Sets the value unconditionally. It does not expire.
+    /// Creates options that set the value unconditionally, with no expiry time.
     pub fn new() -> SetOptions<'a> {
         SetOptions::default()
     }
 
-    /// The value expires after this time, in milliseconds. With zero it expires at once.
+    /// Makes the value expire after `time_to_live`, with millisecond precision. A zero duration
+    /// expires it immediately.
     pub fn expire_in(self, time_to_live: Duration) -> SetOptions<'a> {
         SetOptions { lifetime: Lifetime::After(time_to_live), ..self }
     }
 
-    /// The value expires at this time of day.
+    /// Makes the value expire at the given wall-clock time.
     pub fn expire_at(self, moment: impl Into<UnixMillis>) -> SetOptions<'a> {
         SetOptions { lifetime: Lifetime::Until(moment.into()), ..self }
     }
 
-    /// The value expires when the value that it replaces would have expired.
+    /// Keeps the expiry time of the value being replaced.
     pub fn keep_expiry(self) -> SetOptions<'a> {
         SetOptions { lifetime: Lifetime::Unchanged, ..self }
     }
@@ -78,31 +83,31 @@ impl<'a> SetOptions<'a> {
         SetOptions { tag, ..self }
     }
 
-    /// Sets the value only if the key has what is expected.
+    /// Sets the value only if the key's current state matches `expected`.
     pub fn only_if(self, expected: Expected<'a>) -> SetOptions<'a> {
         SetOptions { expected: Some(expected), ..self }
     }
 
-    /// Sets the value only if the key has none.
+    /// Sets the value only if the key does not exist.
     pub fn only_if_absent(self) -> SetOptions<'a> {
         self.only_if(Expected::Absent)
     }
 
-    /// Sets the value only if the key already has one.
+    /// Sets the value only if the key already exists.
     pub fn only_if_present(self) -> SetOptions<'a> {
         self.only_if(Expected::Present)
     }
 }
 
-/// How long a value lasts.
+/// When a newly written value should expire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Lifetime {
     #[default]
     Forever,
     After(Duration),
-    /// A time of day.
+    /// The value expires at this wall-clock time.
     Until(UnixMillis),
-    /// As long as the value that it replaces.
+    /// The value inherits the expiry time of the value that it replaces.
     Unchanged,
 }
 
@@ -117,7 +122,7 @@ pub enum SetOutcome {
 }
 
 impl SetOutcome {
-    /// Whether the condition held.
+    /// Returns whether the condition held and the change was written.
     pub fn is_written(&self) -> bool {
         matches!(self, SetOutcome::Written(_))
     }
@@ -140,9 +145,11 @@ impl Keyspace {
         })
     }
 
-    /// Sets the value of `key` to `new`, or removes the key if `new` is `None`, provided that the
-    /// current value is as expected. The new value does not expire.
-    /// [`set_with`](Keyspace::set_with) can set or keep an expiry time on the same condition.
+    /// Atomically sets `key` to `new`, or removes it if `new` is `None`, provided that its current
+    /// state matches `expected`.
+    ///
+    /// The new value does not expire. Use [`set_with`](Keyspace::set_with) to set or keep an expiry
+    /// time under the same condition.
     pub fn compare_and_swap(
         &self,
         key: impl AsRef<[u8]>,
@@ -187,22 +194,25 @@ impl Keyspace {
                 continue;
             }
             let Some(version) = version else { return Ok(SetOutcome::Declined(None)) };
-            // The value may be long, so it is copied without the lock of the appender.
+            // The value may be long, so copy it outside the appender lock.
             let entry = self.get_entry(key)?;
             if entry.as_ref().is_some_and(|entry| entry.version == version) {
                 return Ok(SetOutcome::Declined(entry));
             }
-            // The key was written or has expired meanwhile: decide again.
+            // The key changed or expired after the condition was evaluated, so retry.
         }
     }
 
-    /// Replaces the value of `key` by the result of `change`, which gets the current value. `None`
-    /// removes the key. The expiry time and the tag stay the same. Returns the new value.
+    /// Atomically replaces the value of `key` with the result of calling `change` on its current
+    /// value, and returns the new value. Returning `None` from `change` removes the key. The expiry
+    /// time and tag are preserved.
     ///
-    /// `change` runs at least once, and again whenever another thread has written the key
-    /// meanwhile. It runs without a lock, so it may be slow. As a [transaction](crate::KvStore::transaction),
-    /// it may read the store but not write to it, and other writers wait after several runs. The current
-    /// value may not be durable yet, but the result of `update` is, as of any other write.
+    /// `change` runs at least once, and runs again whenever another thread writes the key
+    /// concurrently. It runs without a lock, so it may be slow. Like a
+    /// [transaction](crate::KvStore::transaction), it may read the store but must not write to it
+    /// directly, and other writers are made to wait after several failed attempts. The value passed
+    /// to `change` may not be durable yet, but the result of `update` is as durable as any other
+    /// write.
     ///
     /// ```
     /// # let directory = tempfile::tempdir().unwrap();
@@ -217,7 +227,8 @@ impl Keyspace {
     /// ```
     ///
     /// # Errors
-    /// Also [`Conflict`](crate::Error::Conflict) if `change` always waits for a thread that writes the key.
+    /// In addition to the usual write errors, returns [`Conflict`](crate::Error::Conflict) if every
+    /// call to `change` waits for another thread that writes the key.
     pub fn update<V: AsRef<[u8]>>(
         &self,
         key: impl AsRef<[u8]>,
@@ -262,10 +273,11 @@ impl Keyspace {
     }
 }
 
-/// Expiry.
+/// Setting and clearing expiry times.
 impl Keyspace {
-    /// Makes `key` expire after this time, in milliseconds. Returns whether the key exists. Values
-    /// of 4 KiB or more are not written again, so the cost does not depend on their length.
+    /// Makes `key` expire after `time_to_live`, with millisecond precision, and returns whether the
+    /// key exists. Values of 4 KiB or more are not rewritten, so the cost does not depend on their
+    /// length.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -281,7 +293,7 @@ impl Keyspace {
         self.change_lifetime(key.as_ref(), Lifetime::After(time_to_live))
     }
 
-    /// Makes `key` expire at this time of day. Returns whether the key exists. See
+    /// Makes `key` expire at the given wall-clock time, and returns whether the key exists. See
     /// [`expire_in`](Keyspace::expire_in).
     pub fn expire_at(&self, key: impl AsRef<[u8]>, moment: impl Into<UnixMillis>) -> Result<bool> {
         self.change_lifetime(key.as_ref(), Lifetime::Until(moment.into()))
@@ -307,12 +319,12 @@ impl Keyspace {
             {
                 return Ok(true);
             }
-            // Another thread wrote the key meanwhile: try again.
+            // Another thread wrote the key concurrently, so retry.
         }
     }
 
-    /// When a value expires that is written now and replaces `current`, as a time of the expiry
-    /// clock.
+    /// Returns the expiry time, on the store's expiry clock, of a value that is written now to
+    /// replace `current`.
     fn end_of(&self, lifetime: Lifetime, current: Option<Current>) -> Option<UnixMillis> {
         match lifetime {
             Lifetime::Forever => None,
@@ -347,7 +359,7 @@ mod tests {
         assert!(lock("me").unwrap().is_written());
         let mut files = disk.files().into_iter().map(|(path, _)| path);
         let log = files.find(|path| path.extension().is_some_and(|end| end == "seg")).unwrap();
-        // Bit 40 of the milliseconds: 35 years.
+        // Flipping bit 40 of the millisecond timestamp shifts the expiry time by 35 years.
         disk.flip_bit(&log, HEADER_LENGTH + crate::record::HEADER_LENGTH as u64 + 5, 0);
         assert!(lock("you").is_err());
     }

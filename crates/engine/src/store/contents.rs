@@ -1,5 +1,5 @@
-//! The data of an open store: its segments, and the indexes that point into them. Reads need
-//! nothing else, and take no lock.
+//! The data of an open store: its segments and the indexes that point into them. This is all that a
+//! read needs, and reading it takes no locks.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,16 +22,18 @@ use crate::store::previous::Wanted;
 use crate::store::reader::EntryRef;
 use crate::store::watcher::Watching;
 
-/// The segments and indexes of an open store. [`apply`](super::apply) changes the indexes.
+/// The segments and indexes of an open store. Writes update the indexes through
+/// [`apply`](super::apply).
 #[derive(Debug)]
-// Every read uses these fields, so they must not share a cache line with a lock of the writers.
+// Every read uses these fields, so align them to avoid false sharing with the writers' locks.
 #[repr(align(128))]
 pub struct Contents {
     pub segments: Arc<Segments>,
     pub keyspaces: Keyspaces,
     /// Whether a corrupt record was found whose key cannot be read.
     pub hides_keys: AtomicBool,
-    /// In a box, as writers take its lock.
+    /// The usage metering state. It is boxed to keep its lock, which writers take, off the cache
+    /// lines that readers use.
     pub metering: Box<Metering>,
     pub watching: Box<Watching>,
     access: StoreAccess,
@@ -46,27 +48,29 @@ impl Contents {
         Contents { segments, keyspaces, hides_keys, metering, watching, access, closed }
     }
 
-    /// Fails if the store is closed.
+    /// Checks that the store is still open.
     ///
     /// # Errors
-    /// [`Error::Closed`].
+    /// Returns [`Error::Closed`] if it has been closed.
     pub fn check_open(&self) -> Result<()> {
         if self.closed.load(Ordering::Acquire) { Err(Error::Closed) } else { Ok(()) }
     }
 
-    /// Fails if the store was opened read-only.
+    /// Checks that the store was opened for writing.
     ///
     /// # Errors
-    /// [`Error::ReadOnly`].
+    /// Returns [`Error::ReadOnly`] if it was opened read-only.
     pub fn check_writable(&self) -> Result<()> {
         match self.access {
             StoreAccess::ReadWrite => Ok(()),
-            // The fence was raised with this error when the store was opened.
+            // A read-only store is fenced with `Error::ReadOnly` when it is opened, so this returns
+            // that error.
             StoreAccess::ReadOnly => self.segments.fence.check(),
         }
     }
 
-    /// Marks the store as closed. The caller holds the appender, so nothing is appended afterwards.
+    /// Marks the store as closed. Requiring the appender lock ensures that nothing is appended
+    /// afterwards.
     pub fn mark_closed(&self, _held: &Appender) {
         self.closed.store(true, Ordering::Release);
     }
@@ -75,10 +79,10 @@ impl Contents {
         KeyHash::of(self.segments.hash_seed, key)
     }
 
-    /// The keyspace with this number.
+    /// Returns the keyspace with the given number.
     ///
     /// # Errors
-    /// [`Error::NoKeyspace`].
+    /// Returns [`Error::NoKeyspace`] if it does not exist.
     #[inline]
     pub fn keyspace<'g>(
         &'g self,
@@ -89,10 +93,11 @@ impl Contents {
         keyspace.map(|keyspace| &**keyspace).ok_or(Error::NoKeyspace { number })
     }
 
-    /// Passes the record of `key` to `take`. `None` if there is none or it has expired.
+    /// Calls `take` with the record for `key`. Returns `None` if the key is absent or has expired.
     ///
     /// # Errors
-    /// [`Error::Corrupt`], [`Error::Io`], [`Error::Closed`].
+    /// Returns [`Error::Corrupt`] or [`Error::Io`] if the record cannot be read, or
+    /// [`Error::Closed`] if the store is closed.
     pub fn read<R>(
         &self,
         keyspace: &KeyspaceState,
@@ -102,7 +107,8 @@ impl Contents {
         self.read_at(keyspace, key, || self.segments.clock.now(), take)
     }
 
-    /// As [`read`](Contents::read), but uses the time that `now` returns.
+    /// Reads a key like [`read`](Contents::read), but evaluates expiry at the time returned by
+    /// `now`.
     pub fn read_at<R>(
         &self,
         keyspace: &KeyspaceState,
@@ -141,10 +147,10 @@ impl Contents {
         Ok(answer.transpose()?.flatten())
     }
 
-    /// Passes the record at `location` to `take`, with its value, if `is_wanted` accepts the record.
+    /// Calls `take` with the record at `location` and its value, if `is_wanted` accepts the record.
     ///
     /// # Errors
-    /// [`Error::Corrupt`], [`Error::Io`].
+    /// Returns [`Error::Corrupt`] or [`Error::Io`] if the record cannot be read.
     #[inline]
     pub fn read_if<R>(
         &self,
@@ -158,7 +164,7 @@ impl Contents {
         })?
     }
 
-    /// The location and length of the key's record.
+    /// Returns the location and length of the key's current record, if any.
     pub fn find(
         &self,
         guard: &Guard,
@@ -175,7 +181,8 @@ impl Contents {
         Ok(found?.map(|location| (location, length)))
     }
 
-    /// Notes a miss for each record that may belong to `key` and is not in memory.
+    /// Registers a cache miss for each record that may belong to `key` and is not in memory, so
+    /// that the records can be fetched together.
     pub fn request(&self, keyspace: &KeyspaceState, key: &[u8], guard: &Guard) {
         let request = |segment: &Segment, offset: u64| {
             let is_resident = segment.is_resident(guard, offset);
@@ -196,8 +203,8 @@ impl Contents {
         let Ok(_) = keyspace.index.find(guard, self.hash(key), key, look);
     }
 
-    /// Loads the buckets of those keys that are in hashed keyspaces, and the start of the first
-    /// record that may match, into the CPU cache. All loads run in parallel.
+    /// Prefetches the hash bucket and the start of the first candidate record for each key into the
+    /// CPU cache, overlapping the loads. Keys in ordered keyspaces are skipped.
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = Wanted<'k>> + Clone, guard: &Guard) {
         let keys = keys.filter(|(keyspace, ..)| matches!(keyspace.index, KeyIndex::Hashed(_)));
         keys.clone().for_each(|(keyspace, hash, _)| keyspace.index.touch(guard, hash));
@@ -211,8 +218,8 @@ impl Contents {
         }
     }
 
-    /// Starts reading the records of `keyspace` at `places`, unless they are in memory. A thread
-    /// that must not wait skips this, as its misses are fetched later.
+    /// Starts read-ahead for the records at `places`, unless they are already in memory. A thread
+    /// that must not block skips this, because its misses are fetched later.
     pub fn announce(&self, keyspace: &KeyspaceState, places: &[Location], guard: &Guard) {
         let is_resident = |location: &Location| {
             self.segment(*location, guard).file().is_resident(location.offset(), 1)
@@ -225,10 +232,12 @@ impl Contents {
         }
     }
 
-    /// As [`announce`](Contents::announce), for records that are read next.
+    /// Prepares records that are about to be read. A thread that may block starts read-ahead with
+    /// [`announce`](Contents::announce).
     ///
     /// # Errors
-    /// [`Error::NotInMemory`] if this thread must not wait, and the page cache lacks some of them.
+    /// Returns [`Error::NotInMemory`] if this thread must not block and some of the records are not
+    /// in the page cache.
     pub fn require(
         &self,
         keyspace: &KeyspaceState,
@@ -246,18 +255,19 @@ impl Contents {
         if missed.count() == 0 { Ok(()) } else { Err(Error::NotInMemory) }
     }
 
-    /// The segment of a location that the index returned while `guard` was held.
+    /// Returns the segment that contains `location`, which must have been read from the index while
+    /// `guard` was held.
     pub fn segment<'g>(&'g self, location: Location, guard: &'g Guard) -> &'g Arc<Segment> {
         self.segments.get(location, guard).expect("segments outlive the readers of their locations")
     }
 
-    /// Whether this expiry time has passed.
+    /// Returns whether the given expiry time has passed.
     pub fn is_expired(&self, expires_at: Option<UnixMillis>) -> bool {
         let clock = &self.segments.clock;
         expires_at.is_some_and(|at| clock.has_passed(at, clock.now()))
     }
 
-    /// The record at `location` if it belongs to `key`.
+    /// Returns the metadata of the record at `location` if that record belongs to `key`.
     pub fn match_key(
         &self,
         location: Location,
@@ -267,12 +277,12 @@ impl Contents {
         self.segment(location, guard).match_key(guard, location.offset(), key)
     }
 
-    /// A copy of a record, for the user.
+    /// Copies a record into an owned `Entry` for the caller.
     pub fn entry(&self, record: &Record<'_>) -> Entry {
         self.copy(EntryRef::of(record))
     }
 
-    /// A copy of an entry, with its expiry time as a time of day.
+    /// Copies a borrowed entry, converting its expiry time to wall-clock time.
     pub fn copy(&self, entry: EntryRef<'_>) -> Entry {
         let time_of_day = |at| self.segments.clock.time_of_day(at);
         Entry {
@@ -284,20 +294,21 @@ impl Contents {
         }
     }
 
-    /// The locations of all current records.
+    /// Iterates over the locations of the live records in all keyspaces.
     pub fn all_locations(&self) -> impl Iterator<Item = Location> {
         self.keyspaces.all().into_iter().flat_map(|keyspace| {
             keyspace.index.parts().flat_map(move |part| keyspace.index.locations(part))
         })
     }
 
-    /// The offsets in a part of a segment that an index refers to.
+    /// Iterates over the offsets of the live records within the byte range `part` of a segment.
     pub fn live_records_in(
         &self,
         segment: &Segment,
         part: Range<u64>,
     ) -> impl Iterator<Item = u64> {
-        // A displaced record with a corrupt value is usually stale. One with a corrupt key stays live.
+        // First verify the entries that were replaced without being read. One with a corrupt value
+        // usually proves to be stale, while one with a corrupt key stays live.
         let _ = blind::verify_segment(&self.segments, &self.keyspaces, segment);
         let slot = segment.slot;
         let places = self.all_locations().filter(move |place| place.slot() == slot);
@@ -305,8 +316,9 @@ impl Contents {
     }
 }
 
-/// Fills the record cache for a thread that may wait. The records of an ordered keyspace share their
-/// pages with their neighbours, so the page cache serves them better.
+/// Loads a non-resident record into the record cache, if this thread may block. Ordered keyspaces
+/// are excluded because their neighbouring records share pages, so the page cache serves them
+/// better.
 #[cold]
 fn load_if_cold(segments: &Segments, keyspace: &KeyspaceState, place: Location, guard: &Guard) {
     if matches!(keyspace.index, KeyIndex::Hashed(_))
@@ -318,8 +330,8 @@ fn load_if_cold(segments: &Segments, keyspace: &KeyspaceState, place: Location, 
     }
 }
 
-/// Repeats `look` if a file was missing. Files that are not mapped are opened by name, and
-/// compaction may have just removed them.
+/// Retries `look` if it fails because a file is missing. Unmapped files are opened by name, and
+/// compaction may have just deleted one.
 pub fn retry_if_file_gone<T>(mut look: impl FnMut() -> Result<T>) -> Result<T> {
     const LOOKS: usize = 4;
     for _ in 1..LOOKS {

@@ -1,4 +1,4 @@
-//! The parts of an open store, and how they are connected.
+//! The components of an open store and the dependencies between them.
 //!
 //! ```text
 //!  BatchWriter      checks and appends batches
@@ -16,8 +16,9 @@
 //!  Contents         segments and indexes: all that reads need
 //! ```
 //!
-//! Each part holds the lower parts that it uses, and knows no higher one. Locks are taken in the
-//! order of their numbers. The index writer and the registry of segments come last.
+//! Each component holds references to the lower components that it uses, and knows nothing about
+//! those above it. Locks are acquired in the numbered order, followed by the index writer and the
+//! segment registry.
 
 use std::fmt;
 use std::sync::Arc;
@@ -41,7 +42,7 @@ use crate::store::syncer::Syncer;
 use crate::store::turns::Turns;
 use crate::store::write::BatchWriter;
 
-/// The parts of an open store. Each background thread has a clone.
+/// Shared references to all components of an open store. Each background thread holds a clone.
 #[derive(Clone)]
 pub struct Core {
     pub options: Options,

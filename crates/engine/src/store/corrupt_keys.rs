@@ -1,4 +1,8 @@
-//! Finds the keys of corrupt records, so that writes can replace them.
+//! Recovers the keys of corrupt records, so that the records can be repaired by overwriting them.
+//!
+//! The index does not store full keys, so a record whose key is damaged leaves an entry with an
+//! unknown, or *hidden*, key. The index still offers clues, which are matched against candidate
+//! keys taken from the damaged record or from another replica.
 //!
 //! ```text
 //!  any read ─▶ place ─ examine ─▶ no index refers to it: unused
@@ -6,8 +10,9 @@
 //!                              ─▶ ordered: the key is between two intact ones ───┴ record, the keys of another store
 //! ```
 //!
-//! The bits of a hash prove a candidate. An order does not: the candidates must be all keys that
-//! the store should have between the two.
+//! Matching hash bits are enough to confirm a candidate, but a position in the key order is not.
+//! For an ordered index, the candidates must therefore be all the keys that the store should have
+//! between the two intact neighbours.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range, RangeBounds};
@@ -26,27 +31,27 @@ use crate::record::{HEADER_LENGTH, Header, Malformed};
 use crate::store::KvStore;
 use crate::store::contents::Contents;
 
-/// Longer keys are not guessed from the remains of their records.
+/// Maximum length in bytes of a key that is guessed from its damaged record.
 const MAX_GUESSED: usize = 256;
-/// Longer records are not searched for a flipped bit.
+/// Maximum length in bytes of a record that is searched for a flipped bit.
 const MAX_CORRECTED: u64 = 32 << 10;
 
 type KeyBounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 
-/// What a store knows of a corrupt place.
+/// The result of examining a position in the log that was reported as corrupt.
 #[derive(Clone, Debug)]
 pub enum Diagnosis {
     /// The record is intact again, or its segment was removed.
     Gone,
-    /// No key needs the record.
+    /// The corrupt record is stale, so no key is affected.
     Unused,
-    /// The record of this key. Writing the key replaces it.
+    /// The corrupt record belongs to this key, and writing the key replaces it.
     Key(KeyspaceNumber, Vec<u8>),
-    /// The record of a key that is unknown so far.
+    /// The corrupt record is live, but its key has not been identified yet.
     Hidden(HiddenKey),
 }
 
-/// An entry of an index whose record is corrupt.
+/// An index entry whose key is unknown because its record is corrupt.
 #[derive(Clone, Debug)]
 pub struct HiddenKey {
     keyspace: Arc<KeyspaceState>,
@@ -61,7 +66,7 @@ enum Clue {
     Gap(Arc<Gap>),
 }
 
-/// Adjacent entries of an ordered index that cannot be read.
+/// A run of adjacent entries in an ordered index whose records cannot be read.
 #[derive(Debug)]
 struct Gap {
     ranks: Range<u64>,
@@ -69,19 +74,20 @@ struct Gap {
     records: BTreeSet<Location>,
 }
 
-/// Describes hidden keys to another store. Other keys may match, too.
+/// A filter that another store can use to find candidates for the unknown keys of corrupt records.
+/// It may also match unrelated keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyClues {
-    /// The seed of the hashes.
+    /// The hash seed with which `tags` were computed.
     pub seed: u64,
-    /// Bits of hashes, by the number of the keyspace.
+    /// Partial hashes of the unknown keys, by keyspace number.
     pub tags: BTreeMap<u16, BTreeSet<u64>>,
-    /// Ranges of keys, by the number of the keyspace.
+    /// The key ranges that contain unknown keys, by keyspace number.
     pub ranges: BTreeMap<u16, Vec<KeyBounds>>,
 }
 
 impl KeyClues {
-    /// Whether this may be one of the hidden keys.
+    /// Returns whether `key` could be one of the unknown keys.
     pub fn matches(&self, keyspace: KeyspaceNumber, key: &[u8]) -> bool {
         let tag = || KeyHash::of(HashSeed(self.seed), key).tag().bits();
         let mut ranges = self.ranges.get(&keyspace.0).into_iter().flatten();
@@ -99,17 +105,18 @@ fn is_within(bounds: &KeyBounds, key: &[u8]) -> bool {
 }
 
 impl HiddenKey {
-    /// The keyspace of the key.
+    /// Returns the number of the keyspace that the unknown key belongs to.
     pub fn keyspace(&self) -> KeyspaceNumber {
         self.keyspace.number
     }
 
-    /// Whether the index recognizes the key among arbitrary ones.
+    /// Returns whether the entry is in a hash index, which can recognize its key among arbitrary
+    /// candidates.
     pub fn is_hashed(&self) -> bool {
         matches!(self.clue, Clue::Tag(_))
     }
 
-    /// The key that the record shows. It may be the corrupt part.
+    /// Returns the key as stored in the corrupt record. These bytes may themselves be damaged.
     pub fn apparent(&self) -> Option<Vec<u8>> {
         let file = self.segment.file();
         let header = Header::decode(&file.read_copy(self.offset, HEADER_LENGTH).ok()?).ok()?;
@@ -117,7 +124,7 @@ impl HiddenKey {
         file.read_copy(self.offset + key.start as u64, key.len()).ok()
     }
 
-    /// The key according to the checksum, if one bit of the record is flipped.
+    /// Recovers the key using the checksum, if the record has exactly one flipped bit.
     pub fn corrected(&self) -> Option<Vec<u8>> {
         let length = self.segment.end().saturating_sub(self.offset).min(MAX_CORRECTED);
         let mut bytes = self.segment.file().read_copy(self.offset, length as usize).ok()?;
@@ -125,7 +132,8 @@ impl HiddenKey {
         Some(bytes[header.key_range()].to_vec())
     }
 
-    /// The apparent key, and what the key may be if one of its bits or the header is corrupt.
+    /// Returns candidate keys: the stored key, its single-bit variants, and the keys that are
+    /// possible if the header is corrupt.
     pub fn guesses(&self) -> Vec<Vec<u8>> {
         let mut guesses = Vec::new();
         if let Some(key) = self.apparent() {
@@ -157,9 +165,10 @@ impl HiddenKey {
     }
 }
 
-/// The keys of corrupt records.
+/// Identifying the keys of corrupt records.
 impl KvStore {
-    /// Up to `most` corrupt places that reads of any kind have met since they were last returned.
+    /// Returns up to `most` corrupt positions that reads have encountered, and removes them from
+    /// the pending list.
     pub fn take_corrupt_places(&self, most: usize) -> Vec<Error> {
         let of_segment = |segment: Arc<Segment>| {
             std::iter::from_fn(move || {
@@ -170,10 +179,11 @@ impl KvStore {
         self.contents().segments.all().into_iter().flat_map(of_segment).take(most).collect()
     }
 
-    /// A diagnosis for each of these distinct places. Searches all indexes once.
+    /// Returns a diagnosis for each of the given corruption errors, which must refer to distinct
+    /// positions. Scans all indexes once.
     ///
     /// # Errors
-    /// [`Error::Closed`].
+    /// Returns [`Error::Closed`] if the store is closed.
     pub fn examine(&self, places: &[Error]) -> Result<Vec<Diagnosis>> {
         let contents = self.contents();
         contents.check_open()?;
@@ -196,7 +206,7 @@ impl KvStore {
         Ok(examination.diagnoses)
     }
 
-    /// What another store needs to find candidates for these keys.
+    /// Builds a filter that another store can use to find candidates for these unknown keys.
     pub fn clues<'h>(&self, hidden: impl IntoIterator<Item = &'h HiddenKey>) -> KeyClues {
         let mut clues =
             KeyClues { seed: self.contents().segments.hash_seed.0, ..Default::default() };
@@ -214,8 +224,9 @@ impl KvStore {
         clues
     }
 
-    /// Finds a hidden key among `candidates`; `None` if too few or too many fit. From then on, and
-    /// until the store is closed, the record obstructs no write.
+    /// Identifies the key of a corrupt record among `candidates`, or returns `None` if too few or
+    /// too many match. Once identified, the record no longer blocks writes for as long as the store
+    /// stays open.
     pub fn identify(&self, hidden: &HiddenKey, candidates: &[&[u8]]) -> Option<Vec<u8>> {
         let contents = self.contents();
         let guard = pin();
@@ -234,7 +245,7 @@ impl KvStore {
                 && matches!(index.find(&guard, hash, key, has_key), Ok(None))
         };
         let keys: BTreeSet<&[u8]> = candidates.iter().copied().filter(fits).collect();
-        // The entries that these keys fit equally well, in their order.
+        // Collect, in key order, the corrupt entries that match these candidates equally well.
         let entries: Vec<Location> = match (&hidden.clue, index) {
             (Clue::Gap(gap), KeyIndex::Ordered(tree)) => {
                 let alike = tree.view(&guard).candidates(keys.first()?);
@@ -249,10 +260,11 @@ impl KvStore {
     }
 }
 
-/// The search for the entries that refer to corrupt places.
+/// A scan for the index entries that point to corrupt records.
 struct Examination<'c> {
     contents: &'c Contents,
-    /// The places without an entry so far, with the numbers of their diagnoses.
+    /// The corrupt locations for which no entry has been found yet, each with its index in
+    /// `diagnoses`.
     open: BTreeMap<Location, (usize, Arc<Segment>)>,
     diagnoses: Vec<Diagnosis>,
 }
@@ -295,15 +307,18 @@ impl Examination<'_> {
         self.diagnoses[number] = hidden.diagnosis();
     }
 
-    /// The key that has displaced an entry has the same bits of the hash, so the record is stale.
+    /// Handles a corrupt record whose index entry was replaced without being read. The replacing
+    /// key has the same hash bits, so the record is treated as a stale version of it.
     fn meet_displaced(&mut self, at: Location, by: &[u8]) {
         let Some((_, segment)) = self.open.remove(&at) else { return };
         segment.corrupt.set_key(at.offset(), by);
-        // This fails for other corrupt records, and notes them.
+        // Verification fails if it meets other corrupt records, but it registers them, so the error
+        // can be ignored.
         let _ = blind::verify_segment(&self.contents.segments, &self.contents.keyspaces, &segment);
     }
 
-    /// Finds the values that later records with another deadline refer to.
+    /// Finds corrupt values that are not in the index themselves but that live `Deadline` records
+    /// point to.
     fn search_references(&mut self) {
         let segments: BTreeMap<_, _> = self.open.values().map(|(_, it)| (it.id, it)).collect();
         for segment in segments.into_values() {

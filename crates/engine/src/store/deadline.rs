@@ -1,4 +1,8 @@
-//! Changes of expiry times that do not write the value again.
+//! Changes a key's expiry time without rewriting its value.
+//!
+//! Rewriting a long value only to change its expiry time would be wasteful. The store instead
+//! appends a small `Deadline` record that points to the record with the value. Readers follow the
+//! pointer, and in every other respect the record behaves like a `Set`.
 //!
 //! ```text
 //!  log    … [ Set key, 12 MB ] …… [ Deadline key, until 17:00 ] …
@@ -6,23 +10,20 @@
 //!                   └────── its value ────┘           └─ index
 //! ```
 //!
-//! A long value is not written again if only its deadline changes. Instead, a `Deadline` record
-//! refers to the value. Readers follow the reference. In all other respects the record is like a
-//! set.
-//!
 //! # Invariants
-//! - A value remains in place while a `Deadline` record refers to it that is in the index, in a
-//!   write that is not yet applied, or in an entry that a replicated log may read. Compaction does
-//!   not move such a value alone: it writes the value with its newer deadline and the sequence of
-//!   that record, and updates the index.
-//! - If the newest record of a key refers to a removed segment, the key has expired. The segment
-//!   stays as long as the index has such a record. But recovery may find the record again, before
-//!   the clock is set.
-//! - A `Deadline` record may outlive its value, if a newer record of its key hides it. So compaction
-//!   removes a record that an entry has replaced only after the commit of that entry is durable.
-//! - A value is durable before a record that refers to it can be durable.
-//! - A `Deadline` record has the same sequence as the copy of the value that was merged with it.
-//!   The merged copy wins, whichever recovery reads first.
+//! - A value is not moved while a `Deadline` record that points to it is in the index, in an
+//!   unapplied write, or in an entry that a replicated log may still read. Compaction never copies
+//!   such a value on its own. It merges the value with the newer deadline, gives the result the
+//!   `Deadline` record's sequence number, and updates the index.
+//! - If a key's newest record points into a removed segment, the key has expired. The segment is
+//!   kept while the index contains such a record, but recovery may encounter the record again
+//!   before the clock has been set.
+//! - A `Deadline` record may outlive its value if a newer record for the key shadows it. Compaction
+//!   therefore removes a record that a replicated entry has replaced only after that entry's commit
+//!   is durable.
+//! - A value becomes durable before any record that points to it.
+//! - A `Deadline` record and the copy of the value that was merged with it have the same sequence
+//!   number. The merged copy wins regardless of which one recovery reads first.
 
 use std::ops::Range;
 
@@ -42,10 +43,10 @@ use crate::store::previous::{self, Previous};
 use crate::store::syncer::Syncer;
 use crate::store::write::BatchWriter;
 
-/// A `Deadline` record that refers to a value.
+/// The metadata of a `Deadline` record that points to an older value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NewerDeadline {
-    /// The place of the record.
+    /// The location of the `Deadline` record.
     pub location: Location,
     /// Length of the record in bytes.
     pub length: u64,
@@ -55,8 +56,7 @@ pub struct NewerDeadline {
     pub tag: ValueTag,
 }
 
-/// The values of a batch that are not written again, with the numbers of their operations, in
-/// ascending order.
+/// The existing values that a batch points to instead of rewriting, sorted by operation index.
 #[derive(Debug, Default)]
 pub struct HeldValues(Vec<(usize, HeldValue)>);
 
@@ -69,12 +69,12 @@ impl FromIterator<(usize, HeldValue)> for HeldValues {
 }
 
 impl HeldValues {
-    /// Whether all values of the batch are written.
+    /// Returns whether the batch reuses no existing values.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The value of operation `number`, if it is not written again.
+    /// Returns the existing value that the operation at index `number` reuses, if any.
     pub fn get(&self, number: usize) -> Option<&HeldValue> {
         let found = self.0.binary_search_by_key(&number, |(number, _)| *number);
         found.ok().map(|found| &self.0[found].1)
@@ -84,7 +84,7 @@ impl HeldValues {
         self.0.iter().map(|(_, value)| value)
     }
 
-    /// The operations as they are written to the log.
+    /// Converts the operations to their log form, substituting pointers for reused values.
     pub fn drafts<'o>(
         &self,
         operations: impl Iterator<Item = Operation<'o>>,
@@ -93,14 +93,16 @@ impl HeldValues {
     }
 }
 
-/// An operation whose value may be replaced by a reference.
+/// An operation to be logged, either in full or as a `Deadline` record that points to an existing
+/// value.
 pub struct DeadlineDraft<'a> {
     operation: Operation<'a>,
     place: Option<[u8; ValuePlace::LENGTH]>,
 }
 
 impl<'a> DeadlineDraft<'a> {
-    /// `value` is the existing value, if it is not written again.
+    /// Creates a draft of `operation`. If `value` is given, the record will point to that existing
+    /// value instead of repeating it.
     pub fn new(operation: Operation<'a>, value: Option<&HeldValue>) -> DeadlineDraft<'a> {
         DeadlineDraft { operation, place: value.map(|value| value.place.encode()) }
     }
@@ -134,7 +136,8 @@ impl Draft for DeadlineDraft<'_> {
 }
 
 impl BatchWriter {
-    /// Holds the values that an entry of a replicated log need not contain.
+    /// Finds the existing values that a replicated log entry can point to instead of rewriting, and
+    /// prevents compaction from moving them.
     pub fn hold_values<'o>(&self, operations: impl Iterator<Item = Operation<'o>>) -> HeldValues {
         let guard = pin();
         let held = |(number, operation): (usize, Operation<'o>)| {
@@ -146,22 +149,23 @@ impl BatchWriter {
             let hash = self.contents.hash(operation.key);
             let keyspace = self.contents.keyspace(operation.keyspace, &guard).ok()?;
             let wanted = (keyspace, hash, operation.key);
-            // Writing the value is cheaper than waiting for the old one, which is rarely the same.
+            // Rewriting the value is cheaper than reading the old one from disk, which is rarely
+            // identical anyway.
             if self.contents.segments.memory.is_exceeded()
                 && previous::is_cold(&self.contents, &guard, wanted)
             {
                 return None;
             }
-            // Corruption is reported when the entry is applied.
+            // Ignore lookup errors here, because corruption is reported when the entry is applied.
             let found = previous::find(&self.contents, &guard, wanted);
             Some((number, self.hold_value(&guard, &operation, found.ok()?)?))
         };
         operations.enumerate().filter_map(held).collect()
     }
 
-    /// Holds the current value of a key in place, if the operation sets the same value with another
-    /// deadline. `found` is the index entry of the key. The caller has been pinned since it was
-    /// read.
+    /// Prevents compaction from moving a key's current value, if the operation sets the same value
+    /// with a different expiry time. `found` is the key's index entry, and the caller must have
+    /// stayed pinned since reading it.
     pub fn hold_value(
         &self,
         guard: &Guard,
@@ -176,7 +180,8 @@ impl BatchWriter {
         let segment = self.contents.segment(location, guard);
         let known = segment.match_key(guard, location.offset(), operation.key).ok()??;
         if known.expires_at == expires_at {
-            // A write that changes nothing may be meant to replace a corrupt record.
+            // A write that changes nothing may be intended to replace a corrupt record, so write it
+            // in full.
             return None;
         }
         let (owner, place) = if known.kind == Kind::Deadline {
@@ -189,13 +194,14 @@ impl BatchWriter {
                 ValuePlace { segment: segment.id, offset, length, sequence: known.sequence };
             (segment, place)
         };
-        // A log entry holds the value until it is purged, and the next one holds it again. An old
-        // segment would never be compacted. So the value is written again, into a newer segment.
+        // Rewrite a value that is in an old segment. Each log entry holds the value until it is
+        // purged, so repeated expiry changes could otherwise prevent that segment from ever being
+        // compacted.
         if self.replicas.in_use() && !owner.holds_entries() {
             return None;
         }
-        // The log is synced in order. Copies made by compaction are synced when the segment is
-        // complete.
+        // The value must become durable before the pointer to it. The log is synced in order, but
+        // compaction output is synced only when its segment is complete.
         let is_synced_before =
             owner.role == Role::Log || place.offset + place.length <= owner.synced();
         if !is_synced_before || !owner.has_value(guard, place.offset, value) {
@@ -211,11 +217,11 @@ impl BatchWriter {
 }
 
 impl Contents {
-    /// Passes a record with its value to `take`, wherever the value is. `None` if the value was
-    /// removed because the key had expired.
+    /// Calls `take` with the record and its value, following the pointer of a `Deadline` record.
+    /// Returns `None` if the value has been removed because the key expired.
     ///
     /// # Errors
-    /// [`Error::Corrupt`], [`Error::Io`].
+    /// Returns [`Error::Corrupt`] or [`Error::Io`] if the value cannot be read.
     #[inline]
     pub fn with_value<R>(
         &self,
@@ -249,7 +255,7 @@ impl Contents {
                 "the value that a later record refers to is missing",
             )
         };
-        // Compaction may have removed the segment, or only its end with the value.
+        // Compaction may have removed the segment, or truncated the part that held the value.
         let segment = self.segments.referenced(place.segment, guard);
         let segment = match segment.filter(|segment| place.offset < segment.end()) {
             Some(segment) => segment,
@@ -264,8 +270,8 @@ impl Contents {
         taken.ok_or_else(lost)
     }
 
-    /// The place of the value of the record at `location`. `None` if the record holds the value
-    /// itself, or cannot be read.
+    /// Returns the value pointer of the record at `location`, or `None` if the record holds its own
+    /// value or cannot be read.
     pub fn value_place(&self, guard: &Guard, location: Location) -> Option<ValuePlace> {
         let segment = self.segment(location, guard);
         let offset = location.offset();
@@ -276,8 +282,8 @@ impl Contents {
         segment.record(guard, offset, |_, record| ValuePlace::of(record)).ok()?
     }
 
-    /// Counts the value of the record at `location` as stale. The index must no longer have this
-    /// record, and no other record may refer to the value.
+    /// Counts the value that the record at `location` points to as stale. The record must have left
+    /// the index, and no other record may point to the value.
     pub fn count_value_stale(&self, guard: &Guard, location: Location) {
         let place = self.value_place(guard, location);
         if let Some(place) = place
@@ -287,8 +293,8 @@ impl Contents {
         }
     }
 
-    /// Counts the record that a change replaced as stale. Also counts its separate value, unless
-    /// the new record refers to the same one.
+    /// Counts the record that a change replaced as stale. A separately stored value is also
+    /// counted, unless the new record still points to it.
     pub fn count_replaced(&self, guard: &Guard, change: &Change, (old, length): (Location, u64)) {
         let segment = self.segment(old, guard);
         segment.forget(old.offset());
@@ -305,8 +311,8 @@ impl Contents {
         }
     }
 
-    /// The values in a part of a segment to which current `Deadline` records refer, each with its
-    /// keyspace and key. Searches all indexes.
+    /// Returns the offset, keyspace and key of each value in the given part of a segment that a
+    /// live `Deadline` record points to. Scans all indexes.
     pub fn referenced_values_in(
         &self,
         segment: &Segment,
@@ -331,11 +337,11 @@ impl Contents {
         self.all_locations().filter_map(referred).collect()
     }
 
-    /// The current `Deadline` record that refers to the value at `location`, which is not in the
-    /// index itself. `None` if no key needs the value.
+    /// Returns the live `Deadline` record that points to the unindexed value at `location`, or
+    /// `None` if the value is no longer needed.
     ///
     /// # Errors
-    /// If the current record of the key cannot be read.
+    /// Fails if the key's current record cannot be read.
     pub fn newer_deadline(
         &self,
         record: &Record<'_>,
@@ -351,8 +357,8 @@ impl Contents {
         let Some((newer, length)) = found else { return Ok(None) };
         let owner = self.segment(newer, &guard);
         let offset = newer.offset();
-        // No checksum covers a header that is read alone: a flipped bit in its kind must not free
-        // the value.
+        // The header is read without verifying the checksum, so check the length as well as the
+        // kind. A single flipped bit must not cause a live value to be discarded.
         let header = owner.header(&guard, offset)?;
         if header.kind() != Kind::Deadline && header.value_length() != ValuePlace::LENGTH {
             return Ok(None);
@@ -372,14 +378,14 @@ impl Contents {
 }
 
 impl NewerDeadline {
-    /// Ensures that this record is durable before the merged copy of its
-    /// value. Otherwise a power failure could remove that record, and all records before it, but
-    /// keep its effect.
+    /// Makes this record durable before its value is merged with it. Otherwise a power failure
+    /// could lose this record and earlier writes while preserving its effect in the merged copy.
     pub fn sync(&self, contents: &Contents, syncer: &Syncer) -> Result<()> {
         let guard = pin();
         let segment = contents.segment(self.location, &guard);
         let end = self.location.offset() + self.length;
-        // Compaction copies only what is synced.
+        // A record in compaction output needs no sync, because compaction copies only synced
+        // records.
         if segment.role == Role::Survivors || segment.synced() >= end {
             return Ok(());
         }
@@ -407,7 +413,7 @@ mod tests {
         KvStore::open_with("/store", Options::tiny().disk(Arc::new(disk.clone()))).unwrap()
     }
 
-    /// The store after a power failure, with and without its checkpoint.
+    /// Simulates a power failure and reopens the store twice, with and without its checkpoint.
     fn reopened(disk: &SimDisk) -> [KvStore; 2] {
         let checkpoint = PathBuf::from("/store/segments/checkpoint");
         let without = disk.crashed_image(CrashPlan::LoseUnsynced);
@@ -417,7 +423,7 @@ mod tests {
         [open(&disk.crashed_image(CrashPlan::LoseUnsynced)), open(&without)]
     }
 
-    /// Whether the newest record of `key` refers to a value in another record.
+    /// Returns whether the newest record for `key` points to a value in another record.
     fn is_elsewhere(store: &KvStore, key: &str) -> bool {
         let core = store.core();
         let guard = pin();
@@ -432,7 +438,7 @@ mod tests {
         (0..300).map(|number| number as u8).collect()
     }
 
-    /// A store with a large value in a segment that is worth compacting.
+    /// Creates a store with a large value in a segment that is worth compacting.
     fn store_with_film(disk: &SimDisk) -> KvStore {
         let store = open(disk);
         store.set("film", film()).unwrap();
@@ -543,7 +549,8 @@ mod tests {
         let store = store_with_film(&disk);
         let log = store.create_replica(ShardId(1)).unwrap();
         let id = |index| EntryId { term: Term(1), index: EntryIndex(index) };
-        // An entry holds values only in segments that hold entries.
+        // Write the value through the replicated log first, because entries point only to values in
+        // segments that still hold entries.
         let mut batch = WriteBatch::new();
         batch.set("film", film());
         log.append(&[NewEntry { id: id(0), payload: Payload::Effects(&batch) }]).unwrap();

@@ -1,10 +1,10 @@
-//! Exports all keys in the order in which their values were written. So importing a file and
-//! exporting it returns the same file.
+//! Exports all keys in the order in which their values were written, so that importing a file and
+//! exporting it again yields the same file.
 //!
-//! The places of all records are taken from a snapshot. Their headers are read in the order of the log, and the
-//! places are sorted by version. This takes 24 bytes for each key, and 8 after sorting. Compaction
-//! waits until the export ends, so all places remain readable. So the snapshot is only
-//! needed until the places are collected.
+//! The export collects the record locations from a snapshot, reads their headers in log order, and
+//! sorts the locations by version. This takes 24 bytes per key, or 8 once sorted. Compaction is
+//! blocked until the export ends, so the locations stay readable and the snapshot can be dropped as
+//! soon as they are collected.
 
 use crate::error::{Error, Result};
 use crate::ids::{Location, UnixMillis};
@@ -15,22 +15,22 @@ use crate::store::contents::Contents;
 use crate::store::maintenance_lock::MaintenanceGuard;
 use crate::store::{Entry, Keyspace, Snapshot};
 
-/// Iterates over all keys of one moment in the order of their writes. Created by [`Keyspace::export`]. Compaction
-/// waits while this exists.
+/// An iterator over a point-in-time view of all keys, in write order. Created by
+/// [`Keyspace::export`]. Compaction is blocked until it is dropped.
 #[derive(Debug)]
 pub struct Export<'a> {
     contents: &'a Contents,
-    /// The moment by which keys expire.
+    /// The snapshot's timestamp, against which expiry is evaluated.
     now: UnixMillis,
-    /// Sorted by version.
+    /// The locations of the remaining records, sorted by version.
     places: ReadQueue,
     total: u64,
     failed: Vec<Error>,
     _keep: MaintenanceGuard<'a>,
 }
 
-/// Sorts places by version. Adds the errors of those whose header cannot be read to
-/// `failed`. The caller holds the maintenance lock.
+/// Sorts record locations by version, appending an error to `failed` for each unreadable header.
+/// The caller must hold the maintenance lock.
 fn places_by_version(
     contents: &Contents,
     places: Vec<Location>,
@@ -64,12 +64,12 @@ impl Export<'_> {
         Ok(Export { contents, now, places: ReadQueue::new(places), total, failed, _keep: keep })
     }
 
-    /// Number of keys to export.
+    /// Returns the total number of keys to export.
     pub fn total(&self) -> u64 {
         self.total
     }
 
-    /// The entry at `place`, unless it had expired.
+    /// Reads the entry at `place`. Returns `None` if it had expired when the export started.
     fn read(&self, place: Location) -> Result<Option<Entry>> {
         let has_passed = |at| self.contents.segments.clock.has_passed(at, self.now);
         let is_live = |record: &Record<'_>| !record.expires_at.is_some_and(has_passed);
@@ -80,7 +80,8 @@ impl Export<'_> {
 impl Iterator for Export<'_> {
     type Item = Result<Entry>;
 
-    /// The next key, or an error for one key that cannot be read. Later keys follow.
+    /// Returns the next entry, or an error if it cannot be read. Iteration can continue after an
+    /// error.
     fn next(&mut self) -> Option<Result<Entry>> {
         if let Some(error) = self.failed.pop() {
             return Some(Err(error));

@@ -1,4 +1,4 @@
-//! Corrects a flipped bit that keeps a store from opening.
+//! Corrects a single flipped bit that prevents a store from opening.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,12 +12,15 @@ use crate::record::correction::correct;
 use crate::record::{Kind, Salt};
 use crate::recovery;
 
-/// Longer records are not corrected: the chance of a wrong correction grows with the length.
+/// Maximum length in bytes of a record to correct. The probability of a wrong correction grows with
+/// the length.
 const MAX_LENGTH: u64 = 1 << 20;
 
-/// The one bit by which a corrupt record differs from a valid one. The store is locked meanwhile.
+/// A single-bit correction that would make a corrupt record valid. The store stays locked while
+/// this value exists.
 ///
-/// In rare cases the valid record is not the original one. So compare it with another copy.
+/// In rare cases the corrected record differs from the original, so it should be compared with
+/// another replica.
 #[derive(Debug)]
 pub struct FlippedBit {
     disk: Arc<dyn Disk>,
@@ -30,7 +33,8 @@ pub struct FlippedBit {
 }
 
 impl FlippedBit {
-    /// Examines the place that the opening of the store in `directory` has reported.
+    /// Looks for a single-bit error at the position in `corruption`, the error returned when
+    /// opening the store in `directory`.
     pub fn find(directory: &Path, options: &Options, corruption: &Error) -> Option<FlippedBit> {
         let Error::Corrupt { path, offset, .. } = corruption else { return None };
         let (names, lock) =
@@ -42,7 +46,8 @@ impl FlippedBit {
         let length = file.length().checked_sub(*offset)?.min(MAX_LENGTH);
         let mut bytes = file.read_copy(*offset, length as usize).ok()?;
         let (header, position) = correct(&mut bytes, salt, *offset)?;
-        // Several bits may look like one. No peer could confirm a dictionary, and many values need it.
+        // Never correct a dictionary. A multi-bit error can look like a single-bit one, no peer
+        // could confirm the result, and many values depend on it.
         if header.kind() == Kind::Dictionary {
             return None;
         }
@@ -58,15 +63,15 @@ impl FlippedBit {
         })
     }
 
-    /// The key that the corrected record sets or removes.
+    /// Returns the key that the corrected record sets or removes, if any.
     pub fn key(&self) -> Option<&[u8]> {
         self.key.as_deref()
     }
 
-    /// Flips the bit back. Durable on return.
+    /// Writes the corrected bit to disk and syncs it.
     ///
     /// # Errors
-    /// [`Error::Io`].
+    /// Returns [`Error::Io`] if the file cannot be written.
     pub fn correct(self) -> Result<()> {
         let failed = |error| Error::io("write", &self.path, error);
         let access = Access::ReadWrite { capacity: self.file_length };

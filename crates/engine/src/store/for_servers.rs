@@ -1,4 +1,4 @@
-//! What only servers and command-line tools need of a store.
+//! Store operations that only servers and command-line tools need.
 
 use std::cell::Cell;
 use std::ops::RangeInclusive;
@@ -29,26 +29,27 @@ use crate::store::shard_scan::{ScanStatus, ShardScan};
 use crate::store::two_step::Appended;
 use crate::store::{Keyspace, KvStore};
 
-/// The number of different marks.
+/// The number of distinct values of a mark, the small in-memory hint that an index keeps for each
+/// key.
 pub const MARKS: usize = MAX_MARK as usize + 1;
 
-/// The disk space at one moment.
+/// A measurement of the disk space available to a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
     /// Free space in bytes.
     pub free: u64,
-    /// Bytes reserved for removes and compaction. Not included in `free`.
+    /// Bytes reserved for removals and compaction, which are not included in `free`.
     pub reserved: u64,
-    /// What the free space means for writes.
+    /// How full the disk is, which determines the kinds of writes that are accepted.
     pub fullness: Fullness,
 }
 
 impl KvStore {
-    /// Locks the store in `directory` until the result is dropped, so that it cannot be opened.
-    /// `None` if there is no store.
+    /// Locks the store in `directory` so that it cannot be opened until the returned lock is
+    /// dropped. Returns `None` if there is no store.
     ///
     /// # Errors
-    /// [`Error::Locked`] if the store is open, [`Error::Io`].
+    /// Returns [`Error::Locked`] if the store is open, or [`Error::Io`] if disk access fails.
     pub fn lock_directory(
         directory: impl AsRef<Path>,
         options: &Options,
@@ -63,105 +64,110 @@ impl KvStore {
         }
     }
 
-    /// The folder with the files of the store in `directory`. `None` if there is no store.
+    /// Returns the folder that holds the files of the store in `directory`, or `None` if there is
+    /// no store.
     ///
     /// # Errors
-    /// [`Error::TwoStores`], [`Error::Io`].
+    /// Returns [`Error::TwoStores`] if the directory contains two stores, or [`Error::Io`] if it
+    /// cannot be read.
     pub fn folder(disk: &dyn Disk, directory: impl AsRef<Path>) -> Result<Option<PathBuf>> {
         let names = recovery::find(disk, directory.as_ref())?;
         Ok(names.map(|names| names.folder().to_owned()))
     }
 
-    /// The disk of the store, and the folder that has its log.
+    /// Returns the store's disk and the folder that contains its log.
     pub fn place(&self) -> (&Arc<dyn Disk>, &Path) {
         let segments = &self.contents().segments;
         (&segments.disk, segments.names.folder())
     }
 
-    /// What recovery did when the store was opened.
+    /// Returns statistics about the recovery performed when the store was opened.
     pub fn recovery_report(&self) -> RecoveryReport {
         self.open.report
     }
 
-    /// The current time of the expiry clock. It follows the wall clock, except for changes of that
-    /// clock while the store is open.
+    /// Returns the current time on the expiry clock, which follows the wall clock but ignores
+    /// adjustments made while the store is open.
     pub fn now(&self) -> UnixMillis {
         self.clock().now()
     }
 
-    /// The clock that decides when keys expire.
+    /// Returns the clock that determines when keys expire.
     pub fn clock(&self) -> &ExpiryClock {
         &self.contents().segments.clock
     }
 
-    /// The random number that identifies the store. Copies of its files have the same one.
+    /// Returns the store's random ID. Copies of the store's files have the same ID.
     pub fn id(&self) -> u64 {
         self.contents().segments.store
     }
 
-    /// The version of the last write.
+    /// Returns the sequence number of the most recent write.
     pub fn last_version(&self) -> Sequence {
         self.contents().segments.last_sequence()
     }
 
-    /// Whether any key may have an expiry time.
+    /// Returns whether any key in the store may have an expiry time.
     pub fn may_expire(&self) -> bool {
         expiry::anything_expires(&self.contents().segments)
     }
 
-    /// Replaces [`Options::memory_budget`].
+    /// Changes [`Options::memory_budget`] while the store is open.
     pub fn set_memory_budget(&self, bytes: u64) {
         self.contents().segments.memory.set(bytes);
         self.contents().segments.check_memory();
     }
 
-    /// Whether the log is larger than its memory budget, so that reads may need the disk.
+    /// Returns whether the log is larger than the memory budget, in which case reads may have to go
+    /// to disk.
     #[inline]
     pub fn exceeds_memory(&self) -> bool {
         self.contents().segments.memory.is_exceeded()
     }
 
-    /// Memory of the record cache in bytes.
+    /// Returns the memory used by the record cache in bytes.
     pub fn cache_bytes(&self) -> u64 {
         self.contents().segments.memory.cache().map_or(0, |cache| cache.bytes())
     }
 
-    /// Reads records that another thread has missed. They then stay in memory for a while.
+    /// Loads records that another thread did not find in memory. They remain cached for a while
+    /// afterwards.
     pub fn fetch(&self, misses: Misses) {
         misses.fetch(&self.contents().segments);
     }
 
-    /// Whether [`fetch_directly`](KvStore::fetch_directly) is the best way to read single records.
+    /// Returns whether [`fetch_directly`](KvStore::fetch_directly) is the most efficient way to
+    /// read individual records.
     pub fn reads_directly(&self) -> bool {
         self.contents().segments.memory.reads_directly()
     }
 
-    /// Reads the short records of several requests at the same time, and removes their misses.
-    /// [`fetch`](KvStore::fetch) must read the rest.
+    /// Reads the short records of several requests concurrently and removes them from `misses`. The
+    /// remaining records must be read with [`fetch`](KvStore::fetch).
     pub fn fetch_directly<'m>(&self, misses: impl IntoIterator<Item = &'m mut Misses>) {
         Misses::fetch_directly(misses, &self.contents().segments);
     }
 
-    /// Pauses the removal of expired keys in the background, or resumes it. Readers do not find
-    /// them either way.
+    /// Pauses or resumes the background removal of expired keys. Expired keys are invisible to
+    /// readers either way.
     pub fn set_removal(&self, removal: Removal) {
         self.core().expirer.soon.set_removal(removal);
     }
 
-    /// Reports deadlines to `watcher`, instead of an earlier one.
+    /// Registers `watcher` to be notified of key deadlines, replacing any previous watcher.
     pub fn set_deadline_watcher(&self, watcher: Arc<dyn DeadlineWatcher>) {
         self.core().expirer.watching.set(watcher);
     }
 
-    /// As [`compact`](KvStore::compact), and reports progress.
+    /// Compacts the store like [`compact`](KvStore::compact), reporting progress to the callback.
     ///
     /// # Errors
-    /// As [`compact`](KvStore::compact).
+    /// Returns the same errors as [`compact`](KvStore::compact).
     pub fn compact_with(&self, mut progress: impl FnMut(Progress)) -> Result<Compacted> {
         self.core().compact(&mut progress)
     }
 
-    /// Replaces the marks of all keys: each by that for which it stands in `new`.
+    /// Remaps the marks of all keys, replacing each mark `m` with `new[m]`.
     pub fn translate_marks(&self, new: &[u8; MARKS]) {
         self.each_hashed_index(|index| index.translate_marks(new));
     }
@@ -180,42 +186,44 @@ impl KvStore {
     }
 }
 
-/// Writes whose sync is left to the caller.
+/// Writes for which the caller is responsible for syncing.
 impl KvStore {
-    /// Appends a batch, which must not be empty, to the log: the first step of a write. The batch
-    /// is not synced, and readers see it only after [`apply`](KvStore::apply). Until then the
-    /// caller must be the only writer. Expiry times are those of the
-    /// [expiry clock](ExpiryClock), not times of day.
+    /// Appends a non-empty batch to the log, as the first step of a two-step write.
+    ///
+    /// The batch is not synced, and becomes visible only after [`apply`](KvStore::apply). The
+    /// caller must be the only writer until then. Expiry times are interpreted on the
+    /// [expiry clock](ExpiryClock), not as wall-clock times.
     ///
     /// # Panics
-    /// If the batch has conditions.
+    /// Panics if the batch has conditions.
     ///
     /// # Errors
-    /// As [`write`](Keyspace::write), without
+    /// Fails like [`write`](Keyspace::write), except that it never returns
     /// [`OutcomeUnknown`](Error::OutcomeUnknown).
     pub fn append(&self, batch: &WriteBatch) -> Result<Appended> {
         batch.check_store(self.open.identity)?;
         self.core().writer.append_only(batch)
     }
 
-    /// Applies a batch to the index: the second step of a write. Batches must be applied in the
-    /// order of their appends.
+    /// Applies an appended batch to the index, as the second step of a two-step write. Batches must
+    /// be applied in the order in which they were appended.
     ///
     /// # Errors
-    /// [`OutcomeUnknown`](Error::OutcomeUnknown). The store then accepts no more writes,
-    /// because the log has records that the index lacks.
+    /// Returns [`OutcomeUnknown`](Error::OutcomeUnknown) on failure. The store then rejects further
+    /// writes, because the log contains records that are missing from the index.
     ///
     /// # Panics
-    /// If `appended` belongs to another batch.
+    /// Panics if `appended` belongs to a different batch.
     pub fn apply(&self, batch: &WriteBatch, appended: Appended) -> Result<Sequence> {
         self.core().writer.apply_appended(batch, appended)
     }
 
     /// Writes a batch without waiting for the disk, regardless of the store's durability option.
-    /// [`sync`](KvStore::sync) makes it durable. Expiry times as for [`append`](KvStore::append).
+    /// Call [`sync`](KvStore::sync) to make it durable. Expiry times are interpreted as in
+    /// [`append`](KvStore::append).
     ///
     /// # Panics
-    /// If the batch has conditions.
+    /// Panics if the batch has conditions.
     pub fn write_unsynced(&self, batch: &WriteBatch) -> Result<Sequence> {
         batch.assert_unconditional();
         if batch.is_empty() {
@@ -226,12 +234,13 @@ impl KvStore {
     }
 }
 
-/// Disk space.
+/// Monitoring and managing disk space.
 impl KvStore {
-    /// The free space on the disk.
+    /// Returns the free and reserved space on the store's disk.
     ///
     /// # Errors
-    /// [`Error::Closed`], [`Error::Io`].
+    /// Returns [`Error::Closed`] if the store is closed, or [`Error::Io`] if the disk cannot be
+    /// queried.
     pub fn space(&self) -> Result<Space> {
         let core = self.core();
         core.contents.check_open()?;
@@ -242,9 +251,11 @@ impl KvStore {
         Ok(Space { free, reserved: reserve.held(), fullness: reserve.look() })
     }
 
-    /// Lets compaction free space even if that is only a few segments. For stores with limited
-    /// data, in which the records that are removed are next to each other. A small volume then gets
-    /// small segments, and a write that finds the disk full compacts the log before it is refused.
+    /// Makes compaction reclaim space even when it would free only a few segments.
+    ///
+    /// This is intended for size-limited stores, in which removed records tend to be adjacent. When
+    /// it is enabled, a small volume gets small segments, and a write that finds the disk full
+    /// compacts the log before being rejected.
     pub fn save_space(&self, yes: bool) {
         self.core().compactor.saves_space.store(yes, Ordering::Relaxed);
         if yes {
@@ -252,17 +263,18 @@ impl KvStore {
         }
     }
 
-    /// Makes compaction check at once whether the disk lacks space.
+    /// Wakes compaction so that it immediately checks whether the disk is low on space.
     pub fn hurry_compaction(&self) {
         self.core().signals.wake_maintenance();
     }
 
-    /// [`Stats::keys`](crate::Stats::keys) alone: the number of entries in all indexes.
+    /// Returns the number of entries in all indexes. This equals
+    /// [`Stats::keys`](crate::Stats::keys), without computing the other statistics.
     pub fn indexed_records(&self) -> u64 {
         self.contents().keyspaces.len()
     }
 
-    /// How full the disk is. Cheap enough to call before each write.
+    /// Returns how full the disk is. This is cheap enough to call before every write.
     pub fn fullness(&self) -> Fullness {
         let core = self.core();
         let segments = &core.contents.segments;
@@ -273,14 +285,16 @@ impl KvStore {
                 fullness => fullness,
             };
         }
-        // Without a maintenance thread, the reserve is restored here, and waiting frees nothing.
+        // Without a maintenance thread, the reserve must be restored here, and waiting would not
+        // free any space.
         if segments.reserve.is_short() {
             let _ = segments.restore_reserve(0);
         }
         segments.reserve.fullness().min(Fullness::Exhausted)
     }
 
-    /// Returns how many bytes a write with this claim could use if the disk had no free space.
+    /// Returns how many reserved bytes a write with the given claim could use if the disk had no
+    /// free space.
     pub fn reserved_room(&self, claim: Claim) -> u64 {
         self.contents().segments.reserve.reserved_room(claim)
     }
@@ -309,13 +323,14 @@ impl KvStore {
         bytes <= self.contents().segments.reserve.current_room().now(claim)
     }
 
-    /// Whether there is space for removes and entries of replicated logs.
+    /// Returns whether there is enough disk space for removals and replicated log entries.
     pub fn takes_removes(&self) -> bool {
         self.fullness() < Fullness::Full || self.contents().segments.reserve.takes_removes()
     }
 
-    /// [`Stats::live_bytes`](crate::Stats::live_bytes) alone, but a record that compaction has just
-    /// copied counts only once. Cheap enough to call ten times a second.
+    /// Returns [`Stats::live_bytes`](crate::Stats::live_bytes) without computing the other
+    /// statistics, except that a record just copied by compaction is counted only once. This is
+    /// cheap enough to call ten times per second.
     pub fn live_bytes(&self) -> u64 {
         let segments = self.contents().segments.all();
         let (log, stale) = segments.iter().fold((0_u64, 0_u64), |(log, stale), segment| {
@@ -325,19 +340,20 @@ impl KvStore {
     }
 }
 
-/// Scans in the order of the log.
+/// Scanning records in log order.
 impl KvStore {
-    /// From now on, indexes the log by the sections of its keys, and lets compaction store the records
-    /// of a section together. A store must get the same function each time it is opened.
+    /// Starts indexing the log by the section that `section_of` assigns to each key, and lets
+    /// compaction group records by section. The same function must be supplied every time the store
+    /// is opened.
     pub fn index_sections(&self, section_of: SectionOf) {
         self.contents().segments.section_of.get_or_init(|| section_of);
     }
 
-    /// Starts a scan of the live records written through the logs of `shards`, or outside any
-    /// replicated log, before version `older_than`.
+    /// Starts a scan of the live records older than version `older_than` that were written either
+    /// through the logs of `shards` or outside any replicated log.
     ///
     /// # Errors
-    /// [`Error::Closed`].
+    /// Returns [`Error::Closed`] if the store is closed.
     pub fn begin_shard_scan(
         &self,
         shards: RangeInclusive<ShardId>,
@@ -346,14 +362,15 @@ impl KvStore {
         ShardScan::begin(self.contents(), shards, older_than)
     }
 
-    /// Reads about `bytes` of the log and passes live records to `show`. `wanted` selects the keys.
-    /// The index is not searched for other keys, which saves most of the work.
+    /// Advances a scan by roughly `bytes` of the log, calling `show` for each live record whose key
+    /// `wanted` accepts. Other keys are not looked up in the index, which saves most of the work.
     ///
-    /// Records that are live from the start of the scan to its end are shown at least once. Records
-    /// that are replaced, removed or expire meanwhile may be shown.
+    /// A record that stays live for the whole scan is reported at least once. A record that is
+    /// replaced, is removed or expires during the scan may or may not be reported.
     ///
     /// # Errors
-    /// [`Error::Closed`]; [`Error::Corrupt`] if a live record cannot be read; [`Error::Io`].
+    /// Returns [`Error::Corrupt`] if a live record cannot be read, [`Error::Io`] if disk access
+    /// fails, or [`Error::Closed`] if the store is closed.
     pub fn scan_shard(
         &self,
         scan: &mut ShardScan,
@@ -367,20 +384,21 @@ impl KvStore {
 
 /// Finding and repairing corruption.
 impl KvStore {
-    /// Starts to check all current records.
+    /// Starts a scrub, which verifies all current records.
     ///
     /// # Errors
-    /// [`Error::Closed`].
+    /// Returns [`Error::Closed`] if the store is closed.
     pub fn begin_scrub(&self) -> Result<Scrub> {
         Scrub::begin(self.contents())
     }
 
-    /// Checks about `bytes` of the log and passes each corrupt place to `found`: every affected
-    /// key, and every place that no key needs.
+    /// Verifies roughly `bytes` more of the log. Calls `found` for each key affected by corruption,
+    /// and for each corrupt position that affects no key.
     ///
     /// # Errors
-    /// [`Error::Closed`]; [`Error::Io`] or [`Error::Corrupt`] if a segment cannot be read at all.
-    /// The next call continues with the next segment.
+    /// Returns [`Error::Closed`] if the store is closed. Returns [`Error::Io`] or
+    /// [`Error::Corrupt`] if a segment cannot be read at all, in which case the next call continues
+    /// with the following segment.
     pub fn scrub(
         &self,
         scrub: &mut Scrub,
@@ -390,22 +408,22 @@ impl KvStore {
         scrub.step(self.contents(), bytes, found)
     }
 
-    /// Restores a corrupt record, given its original key and value. The checksum of the record
-    /// proves that they are correct. Durable on return.
+    /// Repairs a corrupt record in place, given its original key and value, which are validated
+    /// against the record's checksum. The repair is durable when this returns.
     ///
-    /// Records that were replaced meanwhile are also restored, because the next opening may read
-    /// them.
+    /// A record that has since been superseded is repaired too, because recovery may still read it.
     ///
     /// # Errors
-    /// [`Error::Closed`], [`Error::Io`].
+    /// Returns [`Error::Closed`] if the store is closed, or [`Error::Io`] if disk access fails.
     pub fn repair_record(&self, corruption: &Error, key: &[u8], value: &[u8]) -> Result<Repaired> {
         scrub::repair_record(self.contents(), corruption, key, value)
     }
 
-    /// Passes the entry of a key in any keyspace to `take`, which may be called twice.
+    /// Calls `take` with the entry for `key` in the given keyspace. `take` may be called twice.
     ///
     /// # Errors
-    /// Those of [`get`](Keyspace::get), and [`Error::NoKeyspace`].
+    /// Fails like [`get`](Keyspace::get), or with [`Error::NoKeyspace`] if the keyspace does not
+    /// exist.
     pub fn read_in<R>(
         &self,
         keyspace: KeyspaceNumber,
@@ -417,22 +435,22 @@ impl KvStore {
         self.contents().read(keyspace, key, |record| take(EntryRef::of(record)))
     }
 
-    /// Whether a corrupt record was found whose key cannot be determined, since the store was
-    /// opened.
+    /// Returns whether a corrupt record with an unidentifiable key has been found since the store
+    /// was opened.
     pub fn hides_keys(&self) -> bool {
         self.contents().hides_keys.load(Ordering::Acquire)
     }
 
-    /// Records that there is a corrupt record whose key cannot be determined, found before the
-    /// store was opened.
+    /// Records that a corrupt record with an unidentifiable key was found before the store was
+    /// opened.
     pub fn note_hidden_keys(&self) {
         self.contents().hides_keys.store(true, Ordering::Release);
     }
 
-    /// Whether the next opening skips this corrupt place.
+    /// Returns whether the next recovery will skip the position of this corruption.
     ///
     /// # Errors
-    /// [`Error::Closed`].
+    /// Returns [`Error::Closed`] if the store is closed.
     pub fn is_quarantined(&self, corruption: &Error) -> Result<bool> {
         let core = self.core();
         core.contents.check_open()?;
@@ -441,34 +459,37 @@ impl KvStore {
             .is_none_or(|(segment, offset)| offset < segment.replay_start()))
     }
 
-    /// Makes the next opening skip this corrupt place if no data there is needed. Writes a
-    /// checkpoint that covers it.
+    /// Writes a checkpoint that covers the corrupt position, so that the next recovery skips it,
+    /// provided that no data there is needed.
     ///
     /// # Errors
-    /// [`Error::Closed`], [`Error::DiskFull`], [`Error::Fenced`], [`Error::Io`].
+    /// Returns [`Error::Closed`], [`Error::DiskFull`], [`Error::Fenced`] or [`Error::Io`] if the
+    /// checkpoint cannot be written.
     pub fn quarantine(&self, corruption: &Error) -> Result<Quarantined> {
         let core = self.core();
         core.contents.check_open()?;
         match core.place_of(corruption) {
             Some((segment, offset)) => core.quarantine(&segment, offset),
-            // A removed segment is not read.
+            // The segment has been removed, so recovery will never read it.
             None => Ok(Quarantined::Yes),
         }
     }
 }
 
 impl Keyspace {
-    /// As [`len`](Keyspace::len), but never waits for the device. Rarely it is a little too low.
+    /// Estimates [`len`](Keyspace::len) without ever waiting for the disk. In rare cases the result
+    /// is slightly too low.
     pub fn estimated_len(&self) -> u64 {
         self.state.index.len()
     }
 
-    /// Whether [`len`](Keyspace::len) would now have to read records.
+    /// Returns whether calling [`len`](Keyspace::len) now would have to read records.
     pub fn len_needs_disk(&self) -> bool {
         self.state.index.exact_len().is_none()
     }
 
-    /// Number of keys other than `keys`, which must be distinct. Writers wait during the count.
+    /// Returns the number of keys in the keyspace, excluding `keys`, which must be distinct.
+    /// Writers are blocked during the count.
     pub fn len_without<'k>(&self, keys: impl IntoIterator<Item = &'k [u8]>) -> Result<u64> {
         let core = self.core();
         let keyspace = &*self.state;
@@ -482,9 +503,11 @@ impl Keyspace {
         })
     }
 
-    /// Replaces the mark of a key, a number below [`MARKS`]. It is 0 for a new key, and after the store
-    /// was opened. Marks are hints: rarely, another key gets the change, too. Takes no lock, and reads
-    /// no record.
+    /// Updates a key's mark, an in-memory number below [`MARKS`], without taking a lock or reading
+    /// the log.
+    ///
+    /// A mark is 0 for a new key and after the store is reopened. Marks are only hints: in rare
+    /// cases the change also affects another key.
     #[inline]
     pub fn change_mark(&self, key: &[u8], change: impl Fn(u8) -> u8) {
         if let KeyIndex::Hashed(index) = &self.state.index {
@@ -492,7 +515,7 @@ impl Keyspace {
         }
     }
 
-    /// The mark of a key.
+    /// Returns the in-memory mark of `key`, as set by `change_mark`.
     pub fn mark(&self, key: &[u8]) -> u8 {
         let found = Cell::new(0);
         self.change_mark(key, |mark| {

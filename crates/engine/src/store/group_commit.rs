@@ -1,4 +1,9 @@
-//! Commits groups of writers: syncs their batches, applies them and notifies the writers.
+//! Group commit, which lets concurrent writers share one sync.
+//!
+//! Each writer appends its batch and joins the pending group. One thread, the *leader*, syncs the
+//! log for the whole group, applies its batches to the index, and notifies the writers. Batches
+//! that arrive during that sync form the next group, and the leader either commits it too or hands
+//! over to another thread.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, MutexGuard};
@@ -14,7 +19,7 @@ use crate::store::contents::Contents;
 use crate::store::signals::Signals;
 use crate::store::syncer::{Syncer, sync_targets};
 
-/// Commits the batches that wait for a sync. They are in the appender.
+/// Commits the batches that are queued in the appender awaiting a sync.
 pub struct Committer {
     maintenance: Maintenance,
     contents: Arc<Contents>,
@@ -22,36 +27,37 @@ pub struct Committer {
     log_end: Arc<LogEnd>,
     syncer: Arc<Syncer>,
     signals: Arc<Signals>,
-    /// Statistics of the last commits.
+    /// Statistics about recent commits, used to decide how long to wait for more writers.
     gathering: Gathering,
 }
 
 /// The kind of thread that leads a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leader {
-    /// A thread that waits for its own batch.
+    /// A writer that is waiting for its own batch to commit.
     Waiting,
-    /// A thread without a batch of its own.
+    /// A thread that is not waiting for a batch of its own.
     Free,
 }
 
-/// Who commits the next group.
+/// The thread that will lead the next group commit.
 enum Next {
     /// There is nothing to commit.
     Nobody,
-    /// A waiting thread of this group.
+    /// One of the writers waiting on this group takes over.
     Waiting(Arc<Group>),
-    /// The commit thread.
+    /// The background commit thread takes over.
     Committer,
-    /// The current thread.
+    /// The current leader also commits the next group.
     Continue,
 }
 
-/// Held by a thread for which others may wait. If it panics, the store refuses further writes, and
-/// all waiting threads get an error. So no thread waits forever for a commit.
+/// A guard held by a thread that others may be waiting on. If the thread panics, the guard fences
+/// the store and fails all waiting writers, so that none waits forever for a commit.
 pub struct PanicGuard<'a> {
     committer: &'a Committer,
-    /// Whether the thread was already panicking. It may use the store while it unwinds.
+    /// Whether the thread was already panicking when the guard was created, which can happen if it
+    /// uses the store while unwinding.
     was_panicking: bool,
 }
 
@@ -68,7 +74,7 @@ impl Drop for PanicGuard<'_> {
         }
         self.committer.contents.segments.fence.raise_after_panic();
         let mut appender = self.committer.log_end.lock();
-        // No later batch joins this group, because appends fail at the fence.
+        // No more batches can join this group, because the store is now fenced and appends fail.
         let gathered = std::mem::take(&mut appender.gathered);
         appender.has_leader = false;
         drop(appender);
@@ -102,12 +108,13 @@ impl Committer {
         self.await_commit(appender)
     }
 
-    /// Waits until all batches that were appended before are applied.
+    /// Waits until all previously appended batches have been applied.
     pub fn flush(&self) -> Result<()> {
         let appender = self.log_end.lock();
         self.contents.check_open()?;
         self.contents.segments.fence.check_syncs()?;
-        // The leader leaves only after all batches are applied.
+        // A leader steps down only after all batches are applied, so without one there is nothing
+        // to wait for.
         if !appender.has_leader {
             return Ok(());
         }
@@ -139,8 +146,8 @@ impl Committer {
             return;
         }
         if self.maintenance == Maintenance::Background {
-            // Done under the lock, so the store is not closed yet, and its thread will see the
-            // signal.
+            // Signal while holding the appender lock, which ensures that the store is still open
+            // and the commit thread will see the signal.
             return self.signals.wake_committer();
         }
         drop(appender);
@@ -148,8 +155,8 @@ impl Committer {
         self.syncer.after_write();
     }
 
-    /// Commits the pending batches. A thread with its own batch commits one group, which includes
-    /// it, and hands over. Other threads continue until nothing is pending.
+    /// Commits pending batches as the leader. A waiting writer commits only the group that contains
+    /// its own batch and then hands over. Other threads continue until nothing is pending.
     pub fn lead(&self, leader: Leader) {
         let _guard = PanicGuard::new(self);
         loop {
@@ -162,7 +169,8 @@ impl Committer {
             for pending in std::mem::take(&mut gathered.pending) {
                 if let Completion::Call(done) = pending.completion {
                     let outcome = outcome.clone().map(|()| pending.last);
-                    // Other threads wait for this one. The panic message was already printed.
+                    // Catch a panic in the callback, because other writers depend on this thread.
+                    // The panic message has already been printed.
                     super::turns::outside_transactions(|| {
                         _ = catch_unwind(AssertUnwindSafe(|| done(outcome)))
                     });
@@ -172,13 +180,14 @@ impl Committer {
                 return;
             }
             if leader == Leader::Free && self.maintenance == Maintenance::Background {
-                // This loop may run for a long time.
+                // This loop can run for a long time, so do the commit thread's periodic upkeep here
+                // as well.
                 self.syncer.upkeep();
             }
         }
     }
 
-    /// Takes all pending batches, syncs and applies them.
+    /// Takes all pending batches, syncs them, and applies them to the index.
     fn commit_group(&self) -> (Gathered, Result<()>) {
         let clock = &*self.contents.segments.disk;
         self.gathering.wait(clock);
@@ -228,9 +237,11 @@ impl Committer {
         }
     }
 
-    /// Records that the index reflects a group. The caller holds the appender. From now on
-    /// compaction may move these records, so they must no longer be found as in flight. A
-    /// checkpoint must see the group in all segments or in none.
+    /// Records that a group has been applied to the index, after which compaction may move its
+    /// records.
+    ///
+    /// The caller must hold the appender lock, so that the records stop being tracked as in flight
+    /// at the same time, and so that a checkpoint sees the group in either all segments or none.
     fn note_applied(&self, group: &[Pending]) {
         let guard = pin();
         for pending in group {

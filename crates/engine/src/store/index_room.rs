@@ -1,4 +1,4 @@
-//! Refuses new keys for which an ordered index has no room, before they are logged.
+//! Rejects writes that would overflow an ordered index, before they are logged.
 
 use crate::error::{Error, Result};
 use crate::ids::KeyspaceNumber;
@@ -6,17 +6,20 @@ use crate::log::{Effect, Operation};
 use crate::reclaim::pin;
 use crate::store::contents::{Contents, retry_if_file_gone};
 
-/// If an index has room for this many keys in addition to a batch, the new keys of the batch are
-/// not counted. This is far more than the number of keys that can be in flight.
+/// If an index has capacity for this many keys beyond the size of a batch, the exact capacity check
+/// is skipped. The margin far exceeds the number of keys that can be in flight.
 const AMPLE: u64 = 1 << 26;
 
 impl Contents {
-    /// Checks that all keyspaces of a batch exist, and that their indexes have room for its new
-    /// keys. `is_new` returns whether an operation, given with its number, sets a key that does not
-    /// exist. `in_flight` returns the number of keys that earlier writes may still add.
+    /// Checks that all of a batch's keyspaces exist and that their indexes have capacity for its
+    /// new keys.
+    ///
+    /// `is_new` receives an operation and its index, and returns whether it creates a key.
+    /// `in_flight` returns the number of keys that earlier writes may still add.
     ///
     /// # Errors
-    /// [`Error::NoKeyspace`], [`Error::KeyspaceFull`], and those of `is_new`.
+    /// Returns [`Error::NoKeyspace`] or [`Error::KeyspaceFull`] if a check fails, or any error from
+    /// `is_new`.
     pub fn check_indexes<'o>(
         &self,
         operations: impl ExactSizeIterator<Item = Operation<'o>> + Clone,
@@ -49,10 +52,11 @@ impl Contents {
         Ok(())
     }
 
-    /// Checks that the indexes have room for the new keys of a batch that is logged later.
+    /// Checks that the indexes have capacity for the new keys of a batch that will be logged later.
     ///
     /// # Errors
-    /// [`Error::KeyspaceFull`], [`Error::NoKeyspace`], and as [`find`](Contents::find).
+    /// Returns [`Error::KeyspaceFull`] or [`Error::NoKeyspace`] if the check fails, or any error
+    /// from [`find`](Contents::find).
     pub fn check_room<'o>(
         &self,
         operations: impl ExactSizeIterator<Item = Operation<'o>> + Clone,
@@ -129,8 +133,8 @@ mod tests {
             let (store, keys) = open(&disk, Durability::Os);
             let mut existing = BTreeSet::new();
             for step in 1..=6_000_u64 {
-                // All keys are removed and added in turn, so the log has more tombstones than the
-                // index has room for.
+                // Alternately add and remove every key, so that the log accumulates more tombstones
+                // than the index can hold.
                 let key = (step * 7_919 % 1_000).to_be_bytes();
                 if existing.remove(&key) {
                     assert!(keys.remove(key).unwrap());

@@ -22,52 +22,52 @@ use crate::replicated::codec::{Carries, EntryHeader, Presence, State};
 /// The position of a record in its batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchPlace {
-    /// The only record.
+    /// The record is the only one in its batch.
     Single,
-    /// More records follow.
+    /// More records of the same batch follow.
     Continues,
-    /// The last of several records.
+    /// The record is the last in a batch of several.
     Last,
 }
 
-/// The content of a record.
+/// The decoded contents of a log record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogOperation {
     /// Sets the value of a key.
     Set {
-        /// The key.
+        /// The key being set.
         key: Vec<u8>,
-        /// The value.
+        /// The key's new value.
         value: Vec<u8>,
     },
     /// Removes a key.
     Remove {
-        /// The key.
+        /// The key being removed.
         key: Vec<u8>,
     },
     /// Changes the expiry time of a key. The value remains in an older record.
     Deadline {
-        /// The key.
+        /// The key whose expiry time is changed.
         key: Vec<u8>,
-        /// The place of the record with the value, when this one was written.
+        /// The position of the record that held the value when this record was written.
         value: Position,
     },
     /// The header of an entry of a replicated log. The other records of the batch are its effects.
     Entry {
-        /// The shard.
+        /// The shard whose log contains the entry.
         shard: ShardId,
-        /// The id of the entry.
+        /// The entry's term and index.
         id: EntryId,
-        /// The newest index known to be committed.
+        /// The commit index at the time the entry was appended.
         committed: Option<EntryIndex>,
         /// The configuration in the entry, if it has one.
         config: Option<Vec<u8>>,
     },
     /// The state of a replicated log.
     State {
-        /// The shard.
+        /// The shard that this state describes.
         shard: ShardId,
-        /// Whether the node has a replica. If not, it had one.
+        /// Whether the node has a replica of the shard. `false` means that the replica was removed.
         is_here: bool,
         /// The vote, in the format of the Raft implementation.
         vote: Vec<u8>,
@@ -75,10 +75,10 @@ pub enum LogOperation {
         purged: Option<EntryId>,
         /// The newest entry known to be committed.
         committed: Option<EntryId>,
-        /// First and last sequences of truncated records that may still be in the log.
+        /// The inclusive sequence ranges of truncated records that may still be in the log.
         dead: Vec<(Sequence, Sequence)>,
     },
-    /// A copy of the dictionary for the compressed values of its segment.
+    /// A copy of the segment's compression dictionary.
     Dictionary,
     /// A malformed record of a replicated log.
     Unclear {
@@ -122,38 +122,39 @@ impl LogOperation {
     }
 }
 
-/// A record of the log, current or not.
+/// A record read from the log, which may be live or stale.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogRecord {
     /// Where the record starts.
     pub position: Position,
     /// Length of the record in bytes.
     pub length: u64,
-    /// The sequence of the write.
+    /// The record's sequence number.
     pub sequence: Sequence,
-    /// The position in the batch.
+    /// The record's position within its batch.
     pub batch: BatchPlace,
     /// When the key expires, if it does.
     pub expires_at: Option<UnixMillis>,
-    /// The application's tag of the value.
+    /// The application-defined tag stored with the value.
     pub tag: ValueTag,
-    /// The keyspace of the key.
+    /// The number of the keyspace that the key belongs to.
     pub keyspace: KeyspaceNumber,
     /// The name of the keyspace. `None` if it was dropped.
     pub keyspace_name: Option<Arc<str>>,
-    /// The content.
+    /// The decoded contents of the record.
     pub operation: LogOperation,
-    /// The encoded record.
+    /// The record's raw bytes as stored on disk.
     pub raw: Vec<u8>,
 }
 
 /// Calls `visit` for every record of the store in `directory`, segment by segment, until it returns
-/// `Break`. Changes nothing. For a KVS1 store that is not yet converted, shows its lines, with each
-/// file as a segment.
+/// `Break`. The store is not modified. For an unconverted KVS1 store, each line is reported as a
+/// record and each file as a segment.
 ///
 /// # Errors
-/// [`Error::NoStore`], [`Error::Locked`], [`Error::Io`]. [`Error::Corrupt`] or [`Error::Kvs1`] for
-/// the first corruption, after all intact records were shown.
+/// Returns [`Error::NoStore`], [`Error::Locked`] or [`Error::Io`] if the store cannot be read. If
+/// the log is damaged, all intact records are visited, and then the first corruption is returned as
+/// [`Error::Corrupt`] or [`Error::Kvs1`].
 pub fn read_log(
     directory: impl AsRef<Path>,
     options: &Options,

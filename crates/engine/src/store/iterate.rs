@@ -1,5 +1,8 @@
-//! Iterates over all keys, or those with a prefix, while writes continue. If the keyspace is ordered,
-//! this is a [`Range`]. Otherwise:
+//! Iterates over all keys, or the keys with a given prefix, concurrently with writes.
+//!
+//! An ordered keyspace simply uses a [`Range`]. In a hashed keyspace, following the index order
+//! would read the log at random. The iterator instead collects the entries of several hash tables
+//! into a *chunk*, and sorts them by location so that the log is read sequentially.
 //!
 //! ```text
 //!  index   table 0   table 1   …   table n  │ table n + 1 …      as many tables as fit in a chunk
@@ -8,10 +11,10 @@
 //!  log     ──▶ ▪ ▪▪  ▪ ▪▪▪ ▪ ▪  ▪▪ ▪ ──▶                         read once, in order
 //! ```
 //!
-//! A chunk contains no keys or values, only the tag of each key and the location of its record.
-//! When a record is to be read, the index is searched again, because compaction or a write may have
-//! replaced it. A key never changes its table or tag. So each pair of table and tag is read once,
-//! with all keys that share it.
+//! A chunk holds only each key's hash tag and record location. The index is searched again just
+//! before a record is read, because compaction or a write may have replaced it. A key's table and
+//! tag never change, so visiting each pair of table and tag once, with all keys that share it,
+//! returns each key at most once.
 
 use crate::error::Result;
 use crate::ids::Location;
@@ -27,19 +30,25 @@ use crate::store::ordered::Range;
 use crate::store::snapshot::FormerEntries;
 use crate::store::{Entry, Keyspace, KvStore};
 
-/// Approximate number of keys in a chunk. Each takes 16 bytes.
+/// Approximate number of index entries that the iterator loads at a time, at 16 bytes each.
 pub(super) const CHUNK: usize = 1 << 20;
-/// Maximum number of chunks. Large stores have larger chunks, because each chunk reads pages from
-/// the whole log.
+/// Maximum number of chunks per iteration. Large stores use larger chunks instead of more, because
+/// every chunk makes a pass over the whole log.
 pub(super) const MAX_CHUNKS: usize = 32;
 
-/// Iterates over the keys of a keyspace: in their order if it is ordered, and otherwise roughly in
-/// the order of the log. Created by [`Keyspace::iter`] and [`Keyspace::iter_prefix`]. Created by a
-/// [`Snapshot`](crate::Snapshot), it returns exactly the keys of that moment. Otherwise:
+/// An iterator over the entries of a keyspace, created by [`Keyspace::iter`] and
+/// [`Keyspace::iter_prefix`]. Entries come in key order if the keyspace is ordered, and roughly in
+/// log order otherwise.
 ///
-/// No key is returned twice. A key that exists throughout is returned, with a value that it had
-/// during the iteration. Keys that are added or removed meanwhile may be missing. A prefix avoids
-/// copying other values, but not reading them.
+/// An iterator created from a [`Snapshot`](crate::Snapshot) returns exactly the keys in that
+/// snapshot. Any other iterator gives these guarantees under concurrent writes:
+/// - No key is returned twice.
+/// - A key that exists for the whole iteration is returned, with a value that it had at some point
+///   during the iteration.
+/// - A key that is added or removed during the iteration may be missed.
+///
+/// In a hashed keyspace, filtering by prefix avoids copying the other values, but they are still
+/// read.
 #[derive(Debug)]
 pub struct Iter(Source);
 
@@ -55,9 +64,9 @@ enum Source {
 struct Chunks {
     keyspace: Keyspace,
     prefix: Vec<u8>,
-    /// A chunk is complete when it has at least this many keys.
+    /// The number of keys at which a chunk stops loading more hash tables.
     chunk_size: usize,
-    /// `None` after the last table.
+    /// The next hash table to load, or `None` after the last one.
     next_table: Option<TableNumber>,
     chunk: ReadQueue<Turn>,
     /// Entries that were read but not yet returned.
@@ -65,7 +74,7 @@ struct Chunks {
     values: Values,
 }
 
-/// Whether to copy values.
+/// Whether an iterator copies values or returns only keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Values {
     Copied,
@@ -81,16 +90,16 @@ impl Values {
     }
 }
 
-/// Iterates over keys without their values. Created by [`Keyspace::keys`] and [`Iter::keys`]. The
-/// guarantees are those of [`Iter`].
+/// An iterator over keys without their values, created by [`Keyspace::keys`] and [`Iter::keys`]. It
+/// gives the same guarantees as [`Iter`].
 #[derive(Debug)]
 pub struct Keys(Iter);
 
-/// The keys of a table with the same tag. Nearly always one.
+/// The keys in one hash table that share a tag. There is almost always just one.
 #[derive(Clone, Copy, Debug)]
 struct Turn {
     table: TableNumber,
-    /// The index entry of one of these keys when the chunk was loaded.
+    /// The index entry of one key in the group, as of when the chunk was loaded.
     entry: index::Entry,
 }
 
@@ -126,7 +135,7 @@ impl Iter {
         })
     }
 
-    /// The rest of the keys, without copying their values.
+    /// Converts this into an iterator over the remaining keys, which does not copy their values.
     pub fn keys(self) -> Keys {
         Keys(Iter(match self.0 {
             Source::Hashed(chunks) => Source::Hashed(Chunks { values: Values::Omitted, ..chunks }),
@@ -139,7 +148,8 @@ impl Iter {
 impl Iterator for Iter {
     type Item = Result<Entry>;
 
-    /// The next key, or an error for one key that cannot be read. Later keys follow.
+    /// Returns the next entry, or an error if it cannot be read. Iteration can continue after an
+    /// error.
     fn next(&mut self) -> Option<Result<Entry>> {
         match &mut self.0 {
             Source::Hashed(chunks) => chunks.next(),
@@ -189,9 +199,9 @@ impl Chunks {
         self.next_table = None;
     }
 
-    /// Loads the next tables, at least one.
+    /// Loads the index entries of one or more hash tables into the next chunk.
     fn load_chunk(&mut self) {
-        // Otherwise there are no tables.
+        // Only a hash index has tables to load.
         let KeyIndex::Hashed(index) = &self.keyspace.state.index else {
             return self.skip_to_end();
         };
@@ -209,7 +219,7 @@ impl Chunks {
         self.chunk = ReadQueue::in_log_order(turns);
     }
 
-    /// Reads the keys of a turn.
+    /// Reads the current entries of all keys with the given table and tag into `found`.
     fn take_turn(&mut self, Turn { table, entry }: Turn) {
         let KeyIndex::Hashed(index) = &self.keyspace.state.index else { return };
         let contents = self.keyspace.contents();
@@ -320,7 +330,8 @@ mod tests {
             let mut seen = BTreeMap::new();
             for (step, entry) in iter_in_chunks(&store, chunk_size).enumerate() {
                 *seen.entry(entry.unwrap().key).or_insert(0) += 1;
-                // The first hundred keys are moved, the second replaced, the third removed.
+                // The first hundred keys are moved by compaction, the second hundred are
+                // overwritten, and the third hundred are removed.
                 store.set(format!("key {}", 100 + step % 100), "new").unwrap();
                 store.remove(format!("key {}", 200 + step % 100)).unwrap();
                 store.set(format!("passing {step}"), "new").unwrap();

@@ -26,10 +26,12 @@ use crate::store::pinned::PinnedValue;
 use crate::store::reader::Reader;
 use crate::store::submit::PendingWrite;
 
-/// A set of keys of a store. Different keyspaces may have the same keys.
+/// An independent namespace of keys within a store. The same key can exist in several keyspaces
+/// with different values.
 ///
-/// Created by [`KvStore::keyspace`](crate::KvStore::keyspace). A [`KvStore`](crate::KvStore) has all
-/// methods of this type too: they apply to its default keyspace.
+/// Keyspaces are created by [`KvStore::keyspace`](crate::KvStore::keyspace). All methods of this
+/// type are also available on [`KvStore`](crate::KvStore), where they apply to the default
+/// keyspace.
 ///
 /// ```
 /// # use aryavarth::{Keyspace, KvStore};
@@ -42,12 +44,13 @@ use crate::store::submit::PendingWrite;
 /// # Ok::<(), aryavarth::Error>(())
 /// ```
 ///
-/// Clones refer to the same keyspace. A keyspace that was dropped has no keys, and refuses writes.
+/// Clones refer to the same keyspace. Once a keyspace has been dropped from its store, it appears
+/// empty and rejects writes.
 ///
 /// # Errors
-/// Each method that reads has the errors of [`get`](Keyspace::get), and each that writes those of
-/// [`write`](Keyspace::write). Methods that need the order of keys return
-/// [`WrongKind`](crate::Error::WrongKind) in a hashed keyspace.
+/// Methods that read can fail like [`get`](Keyspace::get), and methods that write can fail like
+/// [`write`](Keyspace::write). Methods that depend on key order return
+/// [`WrongKind`](crate::Error::WrongKind) for a hashed keyspace.
 #[derive(Clone, Debug)]
 pub struct Keyspace {
     pub(super) open: Arc<Open>,
@@ -55,28 +58,29 @@ pub struct Keyspace {
 }
 
 impl Keyspace {
-    /// The kind that finds keys by their hash. It takes the least memory and time, and has no
-    /// order.
+    /// Returns the kind of keyspace that uses a hash index. It is the fastest and uses the least
+    /// memory, but its keys are unordered.
     pub fn hashed() -> KeyspaceKind {
         KeyspaceKind::Hashed
     }
 
-    /// The kind that has its keys in the order of their bytes: see [`range`](Keyspace::range).
+    /// Returns the kind of keyspace that keeps its keys in lexicographic byte order, which enables
+    /// [`range`](Keyspace::range) queries.
     pub fn ordered() -> KeyspaceKind {
         KeyspaceKind::Ordered
     }
 
-    /// The kind of this keyspace.
+    /// Returns whether this keyspace is hashed or ordered.
     pub fn kind(&self) -> KeyspaceKind {
         self.state.kind
     }
 
-    /// The number of this keyspace in the records of the log.
+    /// Returns the number that identifies this keyspace in log records.
     pub fn number(&self) -> KeyspaceNumber {
         self.state.number
     }
 
-    /// The current name. `None` if the keyspace was dropped.
+    /// Returns the keyspace's current name, or `None` if it has been dropped.
     pub fn name(&self) -> Option<String> {
         self.contents().segments.keyspaces(|catalog| catalog.name(self.number()))
     }
@@ -92,20 +96,22 @@ impl Keyspace {
 
 /// Reads and writes.
 impl Keyspace {
-    /// The value of `key`, or `None`.
+    /// Returns the value of `key`, or `None` if the key does not exist.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] or [`Error::Io`] if the record cannot be read; [`Error::Closed`].
+    /// Returns [`Error::Corrupt`] or [`Error::Io`] if the record cannot be read, or
+    /// [`Error::Closed`] if the store is closed.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
         self.value_of(key.as_ref())
     }
 
-    // Not generic, like its neighbours, so that it is not compiled again for each type of key.
+    // This helper is deliberately not generic, so that it is compiled once instead of once per key
+    // type.
     fn value_of(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         self.contents().read(&self.state, key, |record| record.value.to_vec())
     }
 
-    /// The value of `key` with its version and expiry time.
+    /// Returns the value of `key` together with its version and expiry time.
     pub fn get_entry(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry>> {
         self.entry_of(key.as_ref())
     }
@@ -114,7 +120,8 @@ impl Keyspace {
         self.contents().read(&self.state, key, |record| self.contents().entry(record))
     }
 
-    /// The value of `key`, or `None`. Values of 4 KiB or more are not copied.
+    /// Returns the value of `key`, or `None` if the key does not exist. Values of 4 KiB or more are
+    /// borrowed from the store's files instead of being copied.
     ///
     /// ```
     /// # let directory = tempfile::tempdir().unwrap();
@@ -131,7 +138,7 @@ impl Keyspace {
         retry_if_file_gone(|| PinnedValue::read(self, key))
     }
 
-    /// Starts a [`Reader`]. Its reads take no lock and copy nothing.
+    /// Creates a [`Reader`] for lock-free, zero-copy reads.
     ///
     /// ```
     /// # let directory = tempfile::tempdir().unwrap();
@@ -146,7 +153,7 @@ impl Keyspace {
         Reader::new(self)
     }
 
-    /// Whether `key` has a value.
+    /// Returns whether `key` exists.
     pub fn contains(&self, key: impl AsRef<[u8]>) -> Result<bool> {
         self.has_key(key.as_ref())
     }
@@ -155,7 +162,7 @@ impl Keyspace {
         Ok(self.contents().read(&self.state, key, |_| ())?.is_some())
     }
 
-    /// Sets the value of `key`. It does not expire.
+    /// Sets the value of `key`, with no expiry time.
     pub fn set(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
         let value = value.as_ref();
         let tag = ValueTag::PLAIN;
@@ -165,7 +172,7 @@ impl Keyspace {
         self.core().writer.write(&[operation]).map(|_| ())
     }
 
-    /// Removes `key`. Returns whether it had a value.
+    /// Removes `key` and returns whether it existed.
     pub fn remove(&self, key: impl AsRef<[u8]>) -> Result<bool> {
         self.remove_key(key.as_ref())
     }
@@ -181,17 +188,20 @@ impl Keyspace {
         Ok(matches!(decided, Decision::Write(_)))
     }
 
-    /// Writes a batch atomically. All of it is written or nothing, and readers see all changes at
-    /// the same moment. Returns the version of the last operation.
+    /// Writes a batch atomically and returns the version of its last operation. Either the whole
+    /// batch is written or none of it, and readers see all of its changes simultaneously.
     ///
     /// # Errors
-    /// - [`Error::Mismatch`] if a condition of the batch does not hold: nothing was written.
-    /// - [`Error::TooLarge`], [`Error::DiskFull`], [`Error::KeyspaceFull`], [`Error::Io`]: nothing was
-    ///   written.
-    /// - [`Error::Corrupt`] if the current record of a key cannot be read: nothing was written.
-    /// - [`Error::OutcomeUnknown`]: the batch may or may not be found when the store is reopened.
-    /// - [`Error::OtherStore`] if a keyspace in the batch belongs to another store: nothing was written.
-    /// - [`Error::InTransaction`], [`Error::Fenced`], [`Error::ReadOnly`], [`Error::Closed`].
+    /// Nothing has been written if the error is one of these:
+    /// - [`Error::Mismatch`] if one of the batch's conditions does not hold.
+    /// - [`Error::TooLarge`], [`Error::DiskFull`], [`Error::KeyspaceFull`] or [`Error::Io`] if the
+    ///   batch cannot be stored.
+    /// - [`Error::Corrupt`] if the current record of a key cannot be read.
+    /// - [`Error::OtherStore`] if a keyspace in the batch belongs to another store.
+    ///
+    /// After [`Error::OutcomeUnknown`], the batch may or may not be present when the store is
+    /// reopened. The call can also fail with [`Error::InTransaction`], [`Error::Fenced`],
+    /// [`Error::ReadOnly`] or [`Error::Closed`].
     pub fn write(&self, batch: &WriteBatch) -> Result<Sequence> {
         batch.check_store(self.open.identity)?;
         if batch.does_nothing() {
@@ -202,7 +212,8 @@ impl Keyspace {
         self.core().writer.write_if_met(batch.requirements(self.number()), &operations)
     }
 
-    /// The operations of a batch. Converts expiry times from times of day to the expiry clock.
+    /// Returns the batch's operations, with expiry times converted from wall-clock time to the
+    /// expiry clock.
     pub(super) fn operations<'b>(&self, batch: &'b WriteBatch) -> Vec<Operation<'b>> {
         let translated = |operation: Operation<'b>| match operation.effect {
             Effect::Set { value, tag, expires_at: Some(at) } => {
@@ -214,13 +225,13 @@ impl Keyspace {
         batch.operations_in(self.number()).map(translated).collect()
     }
 
-    /// Removes all keys. Durable on return. Takes milliseconds, however many keys there are:
-    /// compaction frees their space later.
+    /// Removes all keys from the keyspace. The change is durable when this returns. It takes
+    /// milliseconds regardless of the number of keys, because compaction reclaims their space
+    /// later.
     #[cfg_attr(feature = "server", doc = "\n# Panics\nIf the store has replicated logs.")]
-    ///
     /// # Errors
-    /// As [`KvStore::keyspace`](crate::KvStore::keyspace), and [`Error::NoKeyspace`] if the
-    /// keyspace was dropped.
+    /// Fails like [`KvStore::keyspace`](crate::KvStore::keyspace), or with [`Error::NoKeyspace`] if
+    /// the keyspace has been dropped.
     pub fn clear(&self) -> Result<()> {
         if !self.core().options.keep_changes.is_zero() {
             remove_each_key(self)?;
@@ -229,16 +240,16 @@ impl Keyspace {
         KeyspaceChange::removing(self.core())?.clear(&self.state)
     }
 
-    /// Number of keys. Expired keys count until the store removes them; see
+    /// Returns the number of keys. Expired keys are counted until the store removes them; see
     /// [`sweep_expired`](crate::KvStore::sweep_expired).
     ///
-    /// If the log exceeds [`memory_budget`](crate::Options::memory_budget), this first reads the
-    /// records that recent sets have replaced, which may take seconds.
+    /// If the log exceeds [`memory_budget`](crate::Options::memory_budget), this must first read
+    /// the records that recent writes replaced, which can take seconds.
     pub fn len(&self) -> u64 {
         blind::len(&self.contents().segments, &self.state)
     }
 
-    /// Whether there are no keys.
+    /// Returns whether the keyspace contains no keys.
     pub fn is_empty(&self) -> bool {
         self.state.index.len() == 0 && self.len() == 0
     }
@@ -246,12 +257,16 @@ impl Keyspace {
 
 /// Writes without blocking.
 impl Keyspace {
-    /// Writes a batch without blocking. `done` is called when the batch is applied and as durable
-    /// as the options require, or when it has failed. `done` runs on a thread of the store, or on
-    /// this one if there is nothing to wait for. It must not block. Batches submitted by one thread
-    /// take effect in order. The caller should pause while
-    /// [`slows_writers`](crate::KvStore::slows_writers) is true. Like each write, this waits while a
-    /// [transaction](crate::KvStore::transaction) has its turn.
+    /// Writes a batch without waiting for it to commit.
+    ///
+    /// `done` is called once the batch has been applied and is as durable as the options require,
+    /// or once it has failed. It runs on one of the store's threads, or on the calling thread if
+    /// there is nothing to wait for, and must not block. Batches submitted by the same thread take
+    /// effect in order.
+    ///
+    /// The caller should apply backpressure while [`slows_writers`](crate::KvStore::slows_writers)
+    /// returns `true`. Like any write, this call waits while a
+    /// [transaction](crate::KvStore::transaction) has exclusive write access.
     pub fn submit(&self, batch: &WriteBatch, done: impl FnOnce(Result<Sequence>) + Send + 'static) {
         if batch.does_nothing() {
             return done(Ok(self.contents().segments.last_sequence()));
@@ -263,9 +278,11 @@ impl Keyspace {
         self.core().writer.submit(batch.requirements(self.number()), &operations, Box::new(done));
     }
 
-    /// Writes a batch, and returns a future for its result. The batch is in the log when this
-    /// returns, so batches of one thread take effect in order, whether the futures are awaited or
-    /// not. The future resolves when the batch is applied and as durable as the options require.
+    /// Writes a batch and returns a future that resolves once the batch has been applied and is as
+    /// durable as the options require.
+    ///
+    /// The batch is already in the log when this method returns, so batches from the same thread
+    /// take effect in order whether or not their futures are awaited.
     ///
     /// ```
     /// use aryavarth::{KvStore, WriteBatch};
@@ -280,25 +297,25 @@ impl Keyspace {
     /// ```
     ///
     /// # Errors
-    /// The future has the errors of [`write`](Keyspace::write).
+    /// The future can fail with the same errors as [`write`](Keyspace::write).
     pub fn write_async(&self, batch: &WriteBatch) -> PendingWrite {
         let (pending, done) = PendingWrite::new();
         self.submit(batch, done);
         pending
     }
 
-    /// Waits until everything that was submitted before is applied and as durable as the options
-    /// require. Callbacks may still run.
+    /// Waits until all previously submitted batches have been applied and are as durable as the
+    /// options require. Their callbacks may still be running when this returns.
     ///
     /// # Errors
-    /// [`Error::OutcomeUnknown`],
-    /// [`Error::Fenced`], [`Error::Closed`].
+    /// Returns [`Error::OutcomeUnknown`] if the commit fails, [`Error::Fenced`] after an earlier
+    /// failure, or [`Error::Closed`] if the store is closed.
     pub fn flush(&self) -> Result<()> {
         self.core().committer.flush()
     }
 }
 
-/// Iteration.
+/// Iterating over the keys of a keyspace.
 impl Keyspace {
     /// Iterates over all keys without blocking writers. See [`Iter`] for the guarantees.
     pub fn iter(&self) -> Iter {
@@ -326,12 +343,12 @@ impl Keyspace {
         Iter::new(self, prefix.as_ref())
     }
 
-    /// Iterates over all keys as they are now, in the order of their versions. Later writes are not
-    /// seen. Compaction waits until the iterator is dropped.
+    /// Iterates over a point-in-time view of all keys, in the order in which they were written.
+    /// Later writes are not visible. Compaction is blocked until the iterator is dropped.
     ///
     /// # Errors
-    /// [`Error::Closed`], [`Error::Busy`], [`Error::SnapshotEnded`]. The iterator returns an error for
-    /// each record that cannot be read.
+    /// Returns [`Error::Closed`], [`Error::Busy`] or [`Error::SnapshotEnded`] if the export cannot
+    /// start. The iterator yields an error for each record that cannot be read.
     pub fn export(&self) -> Result<Export<'_>> {
         Export::new(self)
     }

@@ -1,11 +1,11 @@
-//! Creates, clears, renames and drops keyspaces, and removes ranges of keys.
+//! Creates, clears, renames and drops keyspaces, and removes key ranges.
 //!
 //! ```text
 //!  lock the appender ─▶ sync what was appended ─▶ new manifest ─▶ keyspaces and indexes in memory
 //! ```
 //!
-//! The sync comes first, so that a power failure never removes an earlier write and keeps the
-//! change.
+//! These changes are recorded in the manifest instead of the log. The log is synced first, so that
+//! a power failure cannot preserve the change while losing an earlier write.
 
 use std::ops::Bound;
 use std::sync::MutexGuard;
@@ -24,14 +24,15 @@ use crate::store::abandoned::AbandonedRecords;
 use crate::store::contents::Contents;
 use crate::store::core::Core;
 
-/// One change of the list of keyspaces. The log is synced, and nothing is appended until it ends.
+/// An in-progress change to the keyspace catalog. The log has been synced, and appends are blocked
+/// until this is dropped.
 pub struct KeyspaceChange<'a> {
     contents: &'a Contents,
     abandoned: &'a AbandonedRecords,
     appender: MutexGuard<'a, Appender>,
 }
 
-/// Whether no keyspace has this name.
+/// Returns `true` if no keyspace has the given name.
 pub fn lacks_keyspace(segments: &Segments, name: &str) -> bool {
     segments.keyspaces(|catalog| catalog.find(name).is_none())
 }
@@ -48,8 +49,8 @@ impl KeyspaceChange<'_> {
 
     /// Begins a change that removes keys, or removes or renames keyspaces.
     pub fn removing(core: &Core) -> Result<KeyspaceChange<'_>> {
-        // Entries that were appended before the change may be applied after it, and other replicas
-        // would not change.
+        // Replicated stores cannot be changed this way: entries appended earlier could be applied
+        // after the change, and other replicas would never see it.
         assert!(!core.replicas.in_use(), "a store with replicated logs is changed through them");
         core.contents.check_open()?;
         core.writer.turns.admit()?;
@@ -58,13 +59,15 @@ impl KeyspaceChange<'_> {
         Ok(change)
     }
 
-    /// Creates those of the `wanted` keyspaces that do not exist, with these numbers or any.
+    /// Creates the `wanted` keyspaces that do not exist yet. Each gets its requested number, or any
+    /// free number if none is given.
     pub fn create(
         self,
         wanted: &[(Option<KeyspaceNumber>, &str)],
         kind: KeyspaceKind,
     ) -> Result<()> {
-        // Another thread may have created some of them meanwhile.
+        // Check again under the lock, because another thread may have just created some of the
+        // keyspaces.
         let missing = wanted
             .iter()
             .copied()
@@ -146,8 +149,8 @@ impl KeyspaceChange<'_> {
         })
     }
 
-    /// Removes all keys of a range, and returns their number. `None` if the manifest has no room
-    /// for another range.
+    /// Removes all keys in a range and returns how many there were, or `None` if the manifest
+    /// cannot hold another removed range.
     pub fn remove_range(
         mut self,
         keyspace: &KeyspaceState,
@@ -166,7 +169,8 @@ impl KeyspaceChange<'_> {
             return Ok(None);
         }
         let records = LogKeys { segments: &self.contents.segments, guard: &guard };
-        // Locked before the manifest is written, so that nothing can fail afterwards.
+        // Lock the tree and stage the removal before writing the manifest, so that nothing can fail
+        // afterwards.
         let mut batch = tree.batch();
         let before = tree.view(&guard);
         let span = ranges.widen(Span::new(range), |gap| {
@@ -196,7 +200,8 @@ impl KeyspaceChange<'_> {
     fn empty(&mut self, keyspace: &KeyspaceState, last: Sequence) {
         self.appender.in_flight.clear(keyspace.number);
         let guard = pin();
-        // Before, so that no snapshot is ahead of the watcher; afterwards, as it may have read old keys.
+        // Notify the watcher twice: before clearing, so that no snapshot gets ahead of it, and
+        // afterwards, because it may have read old keys in between.
         self.contents.watching.cleared(keyspace.number);
         let removed = keyspace.clear(last, &self.contents.segments, &guard);
         self.contents.metering.clear(keyspace.number);

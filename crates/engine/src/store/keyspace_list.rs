@@ -12,22 +12,24 @@ use crate::store::changes::remove_each_key;
 use crate::store::keyspace_change::{KeyspaceChange, lacks_keyspace};
 use crate::store::{Keyspace, KvStore};
 
-/// A keyspace in the list of [`KvStore::keyspaces`].
+/// A description of one keyspace, as returned by [`KvStore::keyspaces`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeyspaceInfo {
-    /// The name.
+    /// The keyspace's current name.
     pub name: String,
-    /// The kind.
+    /// Whether the keyspace is hashed or ordered.
     pub kind: KeyspaceKind,
     /// Number of keys, including expired ones that were not yet removed.
     pub len: u64,
 }
 
-/// Keyspaces.
+/// Creating, listing and dropping keyspaces.
 impl KvStore {
-    /// The keyspace with this name. Creates it if there is none. The kind of an existing keyspace
-    /// must be the same. A store can have 65 000 keyspaces. The default one has the name `default`.
+    /// Opens the keyspace with the given name, creating it if it does not exist. An existing
+    /// keyspace must be of the requested kind.
+    ///
+    /// A store can have 65,000 keyspaces. The default keyspace is named `default`.
     ///
     /// ```
     /// # use aryavarth::{Keyspace, KvStore};
@@ -42,21 +44,23 @@ impl KvStore {
     /// ```
     ///
     /// # Errors
-    /// - [`Error::KeyspaceKind`] if it exists with another kind.
-    /// - [`Error::TooManyKeyspaces`], [`Error::TooLarge`] if the name is empty or too long.
-    /// - [`Error::ReadOnly`], [`Error::Fenced`], [`Error::Closed`], [`Error::DiskFull`],
-    ///   [`Error::Io`].
+    /// - [`Error::KeyspaceKind`] if the keyspace exists with a different kind.
+    /// - [`Error::TooManyKeyspaces`] if the limit has been reached.
+    /// - [`Error::TooLarge`] if the name is empty or too long.
+    /// - [`Error::ReadOnly`], [`Error::Fenced`], [`Error::Closed`], [`Error::DiskFull`] or
+    ///   [`Error::Io`] if the store cannot be written to.
     pub fn keyspace(&self, name: &str, kind: KeyspaceKind) -> Result<Keyspace> {
         let state = self.open_keyspace(name, kind, None)?;
         Ok(Keyspace { open: Arc::clone(&self.open), state })
     }
 
-    /// As [`keyspace`](KvStore::keyspace), but a new keyspace gets this number. All nodes of a
-    /// cluster must use the same numbers, as the entries of replicated logs contain them.
+    /// Opens a keyspace like [`keyspace`](KvStore::keyspace), assigning it `number` if it has to be
+    /// created. All nodes of a cluster must use the same numbers, because replicated log entries
+    /// refer to keyspaces by number.
     ///
     /// # Errors
-    /// As [`keyspace`](KvStore::keyspace). [`Error::TooManyKeyspaces`] if the number is in use, or
-    /// was in use until recently.
+    /// Fails like [`keyspace`](KvStore::keyspace). Returns [`Error::TooManyKeyspaces`] if the
+    /// number is in use or was recently.
     #[cfg(feature = "server")]
     pub fn numbered_keyspace(
         &self,
@@ -68,11 +72,12 @@ impl KvStore {
         Ok(Keyspace { open: Arc::clone(&self.open), state })
     }
 
-    /// As [`numbered_keyspace`](KvStore::numbered_keyspace), for several keyspaces. One write of
-    /// the manifest creates all that do not exist.
+    /// Opens several keyspaces like [`numbered_keyspace`](KvStore::numbered_keyspace), creating all
+    /// missing ones with a single manifest write.
     ///
     /// # Errors
-    /// As [`numbered_keyspace`](KvStore::numbered_keyspace). No keyspace was created.
+    /// Fails like [`numbered_keyspace`](KvStore::numbered_keyspace), in which case no keyspace has
+    /// been created.
     #[cfg(feature = "server")]
     pub fn numbered_keyspaces(
         &self,
@@ -90,13 +95,13 @@ impl KvStore {
         wanted.iter().map(open).collect()
     }
 
-    /// All keyspaces, in the order of their numbers.
+    /// Lists all keyspaces, ordered by keyspace number.
     pub fn keyspaces(&self) -> Vec<KeyspaceInfo> {
         self.list_keyspaces(|keyspace| blind::len(&self.contents().segments, keyspace))
     }
 
-    /// As [`keyspaces`](KvStore::keyspaces), but never waits for the device. Rarely a number of keys is
-    /// a little too low.
+    /// Lists the keyspaces like [`keyspaces`](KvStore::keyspaces), but never waits for the disk. In
+    /// rare cases a key count is slightly too low.
     #[cfg(feature = "server")]
     pub fn estimated_keyspaces(&self) -> Vec<KeyspaceInfo> {
         self.list_keyspaces(|keyspace| keyspace.index.len())
@@ -112,12 +117,13 @@ impl KvStore {
         all.filter_map(info).collect()
     }
 
-    /// Removes a keyspace with all its keys. Durable on return. Takes milliseconds, however many
-    /// keys it has: compaction frees their space later. Returns whether there was such a keyspace.
+    /// Drops a keyspace with all of its keys, and returns whether it existed. The change is durable
+    /// when this returns. It takes milliseconds regardless of the number of keys, because
+    /// compaction reclaims their space later.
     #[cfg_attr(feature = "server", doc = "\n# Panics\nIf the store has replicated logs.")]
-    ///
     /// # Errors
-    /// As [`keyspace`](KvStore::keyspace), and [`Error::DefaultKeyspace`].
+    /// Fails like [`keyspace`](KvStore::keyspace), or with [`Error::DefaultKeyspace`] if `name`
+    /// refers to the default keyspace.
     pub fn drop_keyspace(&self, name: &str) -> Result<bool> {
         if !self.core().options.keep_changes.is_zero()
             && let Some((number, kind)) =
@@ -129,13 +135,14 @@ impl KvStore {
         KeyspaceChange::removing(self.core())?.remove(name)
     }
 
-    /// Exchanges the names of two keyspaces. Durable on return. Existing [`Keyspace`]s keep their
-    /// keys, and the methods of the store still apply to the keyspace that was the default one from
-    /// the start. Returns whether both exist.
-    #[cfg_attr(feature = "server", doc = "\n# Panics\nIf the store has replicated logs.")]
+    /// Swaps the names of two keyspaces, and returns whether both exist. The change is durable when
+    /// this returns.
     ///
+    /// Existing [`Keyspace`] handles keep referring to the same keys, and the store's own methods
+    /// still apply to the original default keyspace.
+    #[cfg_attr(feature = "server", doc = "\n# Panics\nIf the store has replicated logs.")]
     /// # Errors
-    /// As [`keyspace`](KvStore::keyspace).
+    /// Returns the same errors as [`keyspace`](KvStore::keyspace).
     pub fn swap_keyspaces(&self, one: &str, other: &str) -> Result<bool> {
         KeyspaceChange::removing(self.core())?.swap(one, other)
     }
@@ -147,7 +154,7 @@ impl KvStore {
         number: Option<KeyspaceNumber>,
     ) -> Result<Arc<KeyspaceState>> {
         self.contents().check_open()?;
-        // Repeated if another thread drops the keyspace before it is found.
+        // Retry if another thread drops the keyspace between its creation and the lookup.
         loop {
             if let Some(known) = self.find_keyspace(name, kind)? {
                 return Ok(known);
@@ -156,7 +163,7 @@ impl KvStore {
         }
     }
 
-    /// The keyspace with this name, if it exists.
+    /// Returns the keyspace with the given name, if it exists.
     fn find_keyspace(&self, name: &str, kind: KeyspaceKind) -> Result<Option<Arc<KeyspaceState>>> {
         let Some((number, actual)) =
             self.contents().segments.keyspaces(|catalog| catalog.find(name))

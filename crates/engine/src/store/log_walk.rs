@@ -1,12 +1,12 @@
-//! Visits the current records in the order of the log, in many short steps: first those that were
-//! written, or moved by compaction, longest ago.
+//! Incrementally visits the live records in log order, starting with those least recently written
+//! or moved by compaction.
 //!
 //! ```text
 //!  segment 4          segment 7             segment 9, being written
 //!  │a│ │ │b│ │c│ ──▶  │ │d│e│ │ │f│  ──▶   │g│h│i│ ──▶ end of the lap; the next one starts at the oldest
 //! ```
 //!
-//! Only headers and keys are read, so large values cost nothing.
+//! Only headers and keys are read, so large values add no cost.
 
 use std::ops::ControlFlow;
 
@@ -18,7 +18,7 @@ use crate::reclaim::pin;
 use crate::record::Header;
 use crate::store::KvStore;
 
-/// Bytes of a record that are read before the length of its key is known.
+/// Number of bytes initially read from a record, before its key length is known.
 const FIRST_READ: usize = 256;
 
 /// A position in the log. The default is before the oldest record.
@@ -31,44 +31,45 @@ pub struct LogPosition {
 /// The newest record of a key, without its value.
 #[derive(Clone, Copy, Debug)]
 pub struct CurrentRecord<'a> {
-    /// The keyspace of the key.
+    /// The number of the keyspace that the key belongs to.
     pub keyspace: KeyspaceNumber,
-    /// The key.
+    /// The key, borrowed from the log.
     pub key: &'a [u8],
-    /// The application's tag of the value.
+    /// The application-defined tag stored with the value.
     pub tag: ValueTag,
     /// The version of the value.
     pub version: Sequence,
     /// When the record expires.
     pub expires_at: Option<UnixMillis>,
-    /// The key's mark.
+    /// The in-memory mark that the index keeps for the key.
     pub mark: u8,
 }
 
 /// Which records a walk visits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Visited {
-    /// All current records.
+    /// Visit all live records.
     All,
-    /// Those with an expiry time.
+    /// Visit only live records that have an expiry time.
     Expiring,
 }
 
-/// Where a step of a walk ended.
+/// The result of one step of a walk through the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WalkStep {
-    /// More records follow.
+    /// The walk is incomplete and should resume at this position.
     At(LogPosition),
     /// All records were visited.
     End,
 }
 
 impl LogPosition {
-    /// Passes current records of hashed keyspaces to `show`, from this position on, until it breaks or
-    /// `most` records were read, current or not. Skips the rest of a segment with a corrupt header.
+    /// Calls `show` for the live records of hashed keyspaces, starting at this position. Stops when
+    /// `show` breaks or after reading `most` records, including stale ones. If a record header is
+    /// corrupt, the rest of its segment is skipped.
     ///
     /// # Errors
-    /// [`Error::Closed`](crate::Error::Closed).
+    /// Returns [`Error::Closed`](crate::Error::Closed) if the store is closed.
     pub fn walk(
         self,
         store: &KvStore,
@@ -118,7 +119,8 @@ impl LogPosition {
                 }
                 let key = &bytes[key];
                 let location = segment.location(offset);
-                // Proves that the key is intact, too: its hash is that of the index.
+                // Finding the entry also shows that the key is intact, because its hash matches the
+                // index.
                 let Some(mark) = index.mark_at(&guard, contents.hash(key), location) else {
                     continue;
                 };

@@ -1,4 +1,4 @@
-//! The public methods that maintain, check, copy and follow a whole store.
+//! Public methods for maintaining, verifying and backing up a store, and for following its changes.
 
 use std::path::Path;
 
@@ -11,13 +11,14 @@ use crate::store::changes::Changes;
 use crate::store::stats::Stats;
 use crate::store::verify::{VerifyReport, verify_open};
 
-/// Maintenance.
+/// Maintenance operations on the whole store.
 impl KvStore {
-    /// Removes all expired keys, so that [`len`](crate::Keyspace::len) does not count them. Returns their
-    /// number. In the background, the store removes most keys about 100 ms after they expire.
+    /// Removes all expired keys, so that [`len`](crate::Keyspace::len) no longer counts them, and
+    /// returns how many were removed. Without this call, the store removes most keys in the
+    /// background about 100 ms after they expire.
     ///
     /// # Errors
-    /// [`Error::Closed`].
+    /// Returns [`Error::Closed`] if the store is closed.
     pub fn sweep_expired(&self) -> Result<u64> {
         self.contents().check_open()?;
         Ok(self.core().expirer.sweep_all())
@@ -26,41 +27,50 @@ impl KvStore {
     /// Makes all acknowledged writes durable.
     ///
     /// # Errors
-    /// [`Error::OutcomeUnknown`], [`Error::Fenced`], [`Error::Closed`].
+    /// Returns [`Error::OutcomeUnknown`] if the sync fails, [`Error::Fenced`] after an earlier
+    /// failure, or [`Error::Closed`] if the store is closed.
     pub fn sync(&self) -> Result<()> {
         self.contents().check_open()?;
         self.core().syncer.sync()
     }
 
-    /// Whether writers have outrun background compaction. Blocking calls that store something then
-    /// wait, each for about a second at most. Removals and [`submit`](crate::Keyspace::submit) never do.
+    /// Returns whether writes are being throttled because they have outpaced background compaction.
+    /// While they are, each blocking call that stores data waits for up to about a second. Removals
+    /// and [`submit`](crate::Keyspace::submit) are never throttled.
     #[inline]
     pub fn slows_writers(&self) -> bool {
         self.contents().segments.credit.is_exhausted()
     }
 
-    /// The failure after which the store accepts no more writes, if there was one. Writes work
-    /// again after the store is reopened. [`Error::ReadOnly`] if it was opened read-only.
+    /// Returns the error that caused the store to stop accepting writes, if any. Reopening the
+    /// store enables writes again. For a read-only store, this returns [`Error::ReadOnly`].
     pub fn failure(&self) -> Option<Error> {
         self.contents().segments.fence.check().err()
     }
 
-    /// Rewrites all segments with stale data, within the budget of the options. Also brings the
-    /// records of ordered keyspaces together in the order of their keys, so that ranges read neighbours.
+    /// Rewrites all segments that contain stale data, within the compaction budget set in the
+    /// options. Also rewrites the records of ordered keyspaces in key order, so that range scans
+    /// read adjacent data.
     ///
-    /// Writes continue, but may be [slowed](KvStore::slows_writers). The call ends in any case, and
-    /// may leave their stale data: see [`Stats::compaction_debt`].
+    /// Writes can continue, but may be [throttled](KvStore::slows_writers). The call finishes even
+    /// under continuous writes, and may leave behind the stale data that they produce; see
+    /// [`Stats::compaction_debt`].
     ///
     /// # Errors
-    /// [`Error::DiskFull`], [`Error::Io`], [`Error::Fenced`], [`Error::Closed`], [`Error::Busy`].
+    /// Returns [`Error::DiskFull`], [`Error::Io`], [`Error::Fenced`] or [`Error::Closed`] if the
+    /// store cannot be written to, or [`Error::Busy`] if this thread is already in a maintenance
+    /// operation.
     pub fn compact(&self) -> Result<Compacted> {
         self.core().compact(&mut |_| {})
     }
 
-    /// Writes a checkpoint of the index, so that the next opening has little to replay.
+    /// Writes a checkpoint of the index, so that little of the log has to be replayed when the
+    /// store is next opened.
     ///
     /// # Errors
-    /// [`Error::DiskFull`], [`Error::Io`], [`Error::Fenced`], [`Error::Closed`], [`Error::Busy`].
+    /// Returns [`Error::DiskFull`], [`Error::Io`], [`Error::Fenced`] or [`Error::Closed`] if the
+    /// store cannot be written to, or [`Error::Busy`] if this thread is already in a maintenance
+    /// operation.
     pub fn checkpoint(&self) -> Result<()> {
         self.core().maintenance.check_may_lock()?;
         #[cfg(feature = "simulation")]
@@ -71,37 +81,42 @@ impl KvStore {
         self.core().checkpointer.write()
     }
 
-    /// The current statistics. Cheap enough to call every second.
+    /// Returns the store's current statistics. This is cheap enough to call every second.
     pub fn stats(&self) -> Stats {
         Stats::of(self.core())
     }
 
-    /// Reads the manifest, the checkpoint and all records of the log, and checks their checksums.
-    /// Writes continue, and records written meanwhile are not checked.
+    /// Verifies the checksums of the manifest, the checkpoint and every record in the log. Writes
+    /// can continue, but records written during the call are not verified.
     ///
     /// # Errors
-    /// [`Error::Closed`], [`Error::Busy`]. Corruption is in the report.
+    /// Returns [`Error::Closed`] if the store is closed, or [`Error::Busy`] if this thread is
+    /// already in a maintenance operation. Corruption is listed in the report instead of being
+    /// returned as an error.
     pub fn verify(&self, progress: impl FnMut(Progress)) -> Result<VerifyReport> {
         verify_open(self.core(), progress)
     }
 
-    /// Copies the current content of this store to `directory`, which must be empty or missing.
-    /// Writes continue meanwhile. A backup is a store: it can be opened, verified and restored.
+    /// Backs up the store to `directory`, which must be empty or not exist. Writes can continue
+    /// during the backup. The result is itself a store, which can be opened, verified or restored.
     ///
     /// # Errors
-    /// [`Error::NotEmpty`]; [`Error::CopyTooLarge`] if the disk of `directory` is too small;
-    /// [`Error::Locked`] if another copy is being written there; [`Error::Io`]; the errors of
-    /// [`sync`](KvStore::sync).
+    /// - [`Error::NotEmpty`] if `directory` is not empty.
+    /// - [`Error::CopyTooLarge`] if its disk has too little space.
+    /// - [`Error::Locked`] if another copy is being written there.
+    /// - [`Error::Io`] if disk access fails, or any error from [`sync`](KvStore::sync).
     pub fn backup(&self, directory: impl AsRef<Path>) -> Result<BackupReport> {
         self.core().backup(directory.as_ref())
     }
 
-    /// Iterates over the writes to all keyspaces that follow the sequence `after`, in order. A consumer
-    /// saves the sequence of the last change that it has handled, and continues there after a restart.
-    /// [`Options::keep_changes`](crate::Options::keep_changes) says how long it may be away.
+    /// Iterates in order over the writes to all keyspaces that follow the sequence number `after`.
     ///
-    /// Only durable writes are returned. With a weaker [`Durability`](crate::Durability), the iterator
-    /// syncs the log.
+    /// To resume after a restart, a consumer should save the sequence number of the last change
+    /// that it processed. [`Options::keep_changes`](crate::Options::keep_changes) determines how
+    /// long changes remain available.
+    ///
+    /// Only durable writes are returned, so under a weaker [`Durability`](crate::Durability)
+    /// setting the iterator syncs the log itself.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -117,15 +132,14 @@ impl KvStore {
     /// # Ok::<(), aryavarth::Error>(())
     /// ```
     #[cfg_attr(feature = "server", doc = "\n# Panics\nIf the store has replicated logs.")]
-    ///
     /// # Errors
-    /// The iterator returns [`Error::ChangesLost`] for changes that are no longer kept, and continues after
-    /// them. After other errors, it tries the same change again.
+    /// The iterator yields [`Error::ChangesLost`] for changes that are no longer retained, and then
+    /// skips past them. After any other error, it retries the same change.
     pub fn changes(&self, after: Sequence) -> Changes {
         Changes::new(self, after)
     }
 
-    /// The sequence of the newest write that readers see.
+    /// Returns the sequence number of the newest write that is visible to readers.
     pub fn last_change(&self) -> Sequence {
         Sequence(self.contents().segments.applied().0 - 1)
     }

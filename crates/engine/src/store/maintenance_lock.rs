@@ -1,4 +1,4 @@
-//! The lock that compaction, checkpoint, backup and export take, so that only one of them runs.
+//! The lock that makes compaction, checkpoints, backups and exports mutually exclusive.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
@@ -9,17 +9,18 @@ use crate::error::{Error, Result};
 use crate::store::abandoned::AbandonedRecords;
 use crate::store::contents::Contents;
 
-/// Only the holder of this lock copies, removes or lists whole segments.
+/// The lock that a thread must hold to copy, remove or list whole segments.
 pub struct MaintenanceLock {
     contents: Arc<Contents>,
     survivors: Mutex<Survivors>,
-    /// The thread that holds `survivors`. It may call code of the user meanwhile.
+    /// The thread that holds the lock. It is tracked to detect reentrant calls from user code that
+    /// runs while the lock is held.
     holder: Mutex<Option<ThreadId>>,
-    /// Records that cleared keyspaces left behind. The next holder counts them.
+    /// Records left behind by cleared keyspaces, which the next holder of the lock counts as stale.
     pub abandoned: AbandonedRecords,
 }
 
-/// Holds the maintenance lock, and with it the output of compaction.
+/// A guard for the maintenance lock, which also gives access to compaction's output segments.
 #[derive(Debug)]
 pub struct MaintenanceGuard<'a> {
     holder: &'a Mutex<Option<ThreadId>>,
@@ -66,7 +67,8 @@ impl MaintenanceLock {
         MaintenanceGuard { holder: &self.holder, survivors }
     }
 
-    /// As [`lock`](MaintenanceLock::lock), but returns `None` if the lock is held.
+    /// Takes the maintenance lock like [`lock`](MaintenanceLock::lock), but returns `None` instead
+    /// of waiting if it is already held.
     pub fn try_lock(&self) -> Option<MutexGuard<'_, Survivors>> {
         let tried = self.survivors.try_lock();
         let survivors = match tried {
@@ -78,8 +80,9 @@ impl MaintenanceLock {
         Some(survivors)
     }
 
-    /// Waits about ten seconds for the maintenance lock. Not longer, because an export may be
-    /// waiting for the writing thread. Does not wait if this thread holds the lock.
+    /// Waits up to about ten seconds for the maintenance lock. The timeout avoids a deadlock with
+    /// an export that is itself waiting for this writer. Returns `None` immediately if this thread
+    /// already holds the lock.
     pub fn lock_soon(&self) -> Option<MutexGuard<'_, Survivors>> {
         const LOOKS: u32 = 10_000;
         for _ in 0..LOOKS {
@@ -92,10 +95,11 @@ impl MaintenanceLock {
         None
     }
 
-    /// Refuses a call that would deadlock because its own thread holds the maintenance lock.
+    /// Checks that the current thread can take the maintenance lock without deadlocking.
     ///
     /// # Errors
-    /// [`Error::Busy`], [`Error::Closed`].
+    /// Returns [`Error::Busy`] if this thread already holds the lock, or [`Error::Closed`] if the
+    /// store is closed.
     pub fn check_may_lock(&self) -> Result<()> {
         self.contents.check_open()?;
         let is_here = *self.holder() == Some(std::thread::current().id());
@@ -110,7 +114,8 @@ impl MaintenanceLock {
         &self,
         poisoned: PoisonError<MutexGuard<'a, Survivors>>,
     ) -> MutexGuard<'a, Survivors> {
-        // Code of the user may have panicked, during an export or in a progress callback.
+        // Recover from poisoning, because user code may have panicked during an export or in a
+        // progress callback.
         self.survivors.clear_poison();
         let mut survivors = poisoned.into_inner();
         survivors.discard();

@@ -1,11 +1,11 @@
-//! Marks of keys, and walks along the log that return them.
+//! Tests of per-key marks and of the log walk that reports them.
 
 use std::ops::ControlFlow;
 
 use crate::store::log_walk::{LogPosition, Visited, WalkStep};
 use crate::{KvStore, UnixMillis, WriteBatch};
 
-/// The keys that a walk in steps of `most` records visits, with their marks.
+/// Walks the whole log in steps of `most` records, and returns the visited keys with their marks.
 fn walk(store: &KvStore, visited: Visited, most: usize) -> Vec<(String, u8)> {
     let mut seen = Vec::new();
     let mut position = LogPosition::default();

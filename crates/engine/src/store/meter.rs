@@ -1,4 +1,10 @@
-//! Reports each record that enters or leaves an index, so that a server can keep sums of its own.
+//! Reports every record that enters or leaves an index to a `Meter`, so that a server can maintain
+//! its own running totals.
+//!
+//! A meter is attached to a store that already contains data, so an *initial scan* (the "first
+//! count" in the diagram) works through the log in small steps and reports the existing records.
+//! Concurrent changes are reported only for records that the scan has already passed, which avoids
+//! counting any record twice.
 //!
 //! ```text
 //!  log   │ counted: each change is reported │ not counted yet │
@@ -6,10 +12,11 @@
 //! ```
 //!
 //! # Invariants
-//! - The meter has the weight of exactly those current records that precede the first count. So its
-//!   sums are never too high, and exact once the count has reached the end of the log.
-//! - A record is reported while its index is locked. That lock is taken before the lock of the count.
-//! - Nothing is read or reported while there is no meter.
+//! - The meter includes exactly the live records that precede the scan position. Its totals are
+//!   therefore never too high, and are exact once the scan reaches the end of the log.
+//! - A record is reported while its index is locked. The index lock is acquired before the metering
+//!   lock.
+//! - Nothing is read or reported while no meter is attached.
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,37 +32,40 @@ use crate::reclaim::Guard;
 use crate::record::{Header, Record, ValuePlace};
 use crate::store::contents::Contents;
 
-/// Keeps sums over the current records of a store.
+/// Maintains running totals over the live records of a store.
 pub trait Meter: Debug + Send + Sync {
-    /// Whether the records of a keyspace are reported.
+    /// Returns whether the records of `keyspace` should be reported to this meter.
     fn covers(&self, keyspace: KeyspaceNumber) -> bool;
 
-    /// Maximum length of a value with this tag whose bytes [`weigh`](Meter::weigh) needs.
+    /// Returns the maximum length of a value with this tag for which [`weigh`](Meter::weigh) needs
+    /// the value's contents.
     fn longest_needed(&self, tag: ValueTag) -> usize;
 
-    /// Must have the same result whenever it is called for a record.
+    /// Computes a record's contribution to the totals. Must always return the same result for the
+    /// same record.
     fn weigh(&self, record: &Weighed<'_>) -> Weight;
 
-    /// Takes the records that one batch has replaced or removed, and those that it has added.
+    /// Updates the totals with the records that one batch replaced or removed, and the records that
+    /// it added.
     fn count(&self, removed: &[Weight], added: &[Weight]);
 
-    /// All records of a keyspace were removed.
+    /// Called when all records of `keyspace` have been removed.
     fn clear(&self, keyspace: KeyspaceNumber);
 
-    /// The first count begins, or begins again. No record is counted yet.
+    /// Resets all totals, because the initial scan of the log is starting or restarting.
     fn reset(&self);
 }
 
-/// A record whose weight is needed.
+/// The details of a record from which a `Meter` computes its weight.
 #[derive(Clone, Copy, Debug)]
 pub struct Weighed<'a> {
-    /// The keyspace of the key.
+    /// The number of the keyspace that the record belongs to.
     pub keyspace: KeyspaceNumber,
-    /// The kind of that keyspace.
+    /// Whether the record's keyspace is hashed or ordered.
     pub kind: KeyspaceKind,
-    /// The key.
+    /// The record's key.
     pub key: &'a [u8],
-    /// The application's tag of the value.
+    /// The application-defined tag stored with the value.
     pub tag: ValueTag,
     /// The version of the value.
     pub version: Sequence,
@@ -63,32 +73,33 @@ pub struct Weighed<'a> {
     pub expires: bool,
     /// Length of the value in bytes.
     pub length: usize,
-    /// The value. Empty if it is longer than [needed](Meter::longest_needed).
+    /// The value's contents, or an empty slice if it is longer than the meter
+    /// [needs](Meter::longest_needed).
     pub value: &'a [u8],
 }
 
-/// What a record adds to the sums. The store gives the fields no meaning.
+/// A record's contribution to a meter's totals. The store does not interpret these fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Weight {
     /// The keyspace of the record.
     pub keyspace: KeyspaceNumber,
-    /// The kind of that keyspace.
+    /// Whether the record's keyspace is hashed or ordered.
     pub kind: KeyspaceKind,
     /// The version of the record.
     pub version: Sequence,
-    /// The amount.
+    /// The size in bytes that the meter attributes to the record.
     pub bytes: u64,
-    /// Identifies records that belong together.
+    /// A meter-defined ID shared by related records.
     pub group: Option<u128>,
 }
 
-/// A segment, and an offset in it.
+/// A position in the log, as a segment and a byte offset.
 type Place = (SegmentId, u64);
 
 const START: Place = (SegmentId(0), 0);
 const END: Place = (SegmentId(u64::MAX), 0);
 
-/// The meter of a store, if it has one.
+/// A store's optional meter and the progress of its initial scan.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub struct Metering {
@@ -99,7 +110,7 @@ pub struct Metering {
 #[derive(Debug)]
 struct Count {
     meter: Arc<dyn Meter>,
-    /// The first place that is not counted.
+    /// The first log position that the initial scan has not counted yet.
     next: Place,
 }
 
@@ -110,7 +121,7 @@ impl Count {
     }
 }
 
-/// A change of an index: the previous record of a key, and its new one.
+/// A change to an index entry: the locations of the key's previous and new records.
 pub type Replacement = (Option<Location>, Option<Location>);
 
 impl Metering {
@@ -127,27 +138,28 @@ impl Metering {
         self.lock().as_ref().map(|count| (Arc::clone(&count.meter), count.next))
     }
 
-    /// Whether there is a meter whose first count has not ended.
+    /// Returns whether a meter is attached and its initial scan is still in progress.
     pub fn is_counting(&self) -> bool {
         self.is_on() && self.lock().as_ref().is_some_and(|count| count.next != END)
     }
 
-    /// Reports that a keyspace has lost all its keys.
+    /// Notifies the meter that a keyspace has been cleared.
     pub fn clear(&self, keyspace: KeyspaceNumber) {
         self.lock().iter().for_each(|count| count.meter.clear(keyspace));
     }
 
-    /// Reports that a keyspace has lost keys whose records were not read.
+    /// Restarts the initial scan because keys were removed from `keyspace` without their records
+    /// being read.
     pub fn recount(&self, keyspace: KeyspaceNumber) {
         self.lock().iter_mut().filter(|it| it.meter.covers(keyspace)).for_each(Count::restart);
     }
 }
 
-/// Weighs the records of a store for its meter.
+/// Computes record weights and reports them to the store's meter.
 pub struct Reporter<'c>(pub &'c Contents);
 
 impl Reporter<'_> {
-    /// Reports changes of indexes that the caller has locked.
+    /// Reports index changes to the meter. The caller must hold the locks of the affected indexes.
     #[cold]
     pub fn report<'k>(
         &self,
@@ -172,12 +184,14 @@ impl Reporter<'_> {
         };
         match (counted(&sides[0]), counted(&sides[1])) {
             (Some(removed), Some(added)) => count.meter.count(&removed, &added),
-            // The weight of a corrupt record is unknown, so it cannot be subtracted.
+            // The weight of a corrupt record is unknown and cannot be subtracted, so recount from
+            // the start.
             _ => count.restart(),
         }
     }
 
-    /// Removes an expired key if its newest record is at `location`. Returns whether it was.
+    /// Removes an expired key if its newest record is at `location`, and returns whether it was
+    /// removed.
     pub fn remove_expired(
         &self,
         keyspace: &KeyspaceState,
@@ -192,7 +206,7 @@ impl Reporter<'_> {
         })
     }
 
-    /// `None` if the record cannot be read.
+    /// Returns the weight of the record at `offset`, or `None` if it cannot be read.
     fn weigh(
         &self,
         meter: &dyn Meter,
@@ -231,7 +245,8 @@ impl Reporter<'_> {
     }
 }
 
-/// The key of a record, without a check of its checksum. `None` if the record exceeds its segment.
+/// Reads a record's key without verifying the checksum. Returns `None` if the record extends past
+/// the end of its segment.
 fn key_at(segment: &Segment, offset: u64, header: &Header) -> Option<Vec<u8>> {
     if offset + header.record_length() > segment.end() {
         return None;
@@ -243,8 +258,8 @@ fn key_at(segment: &Segment, offset: u64, header: &Header) -> Option<Vec<u8>> {
 
 #[cfg(feature = "server")]
 impl crate::KvStore {
-    /// Reports records to `meter` from now on, or to none. The caller must then
-    /// [count](crate::KvStore::count_some) the records that the store already has.
+    /// Attaches `meter` to the store, or detaches the current one if it is `None`. The caller must
+    /// then [scan](crate::KvStore::count_some) the existing records.
     pub fn set_meter(&self, meter: Option<Arc<dyn Meter>>) {
         let metering = &self.contents().metering;
         let mut count = metering.lock();
@@ -253,13 +268,14 @@ impl crate::KvStore {
         metering.is_on.store(count.is_some(), Ordering::SeqCst);
     }
 
-    /// Whether the meter still lacks some records.
+    /// Returns whether the meter's initial scan is still in progress, so that its totals are
+    /// incomplete.
     pub fn is_counting(&self) -> bool {
         self.contents().metering.is_counting()
     }
 
-    /// Reads at most so many records for the first count. Skips corrupt records, and the rest of a
-    /// segment with a corrupt header. Only one thread may call this.
+    /// Advances the meter's initial scan by up to `records` records. Corrupt records are skipped,
+    /// as is the rest of a segment after a corrupt header. Only one thread may call this.
     pub fn count_some(&self, records: usize) {
         let contents = self.contents();
         let guard = crate::reclaim::pin();
@@ -275,7 +291,8 @@ impl crate::KvStore {
                 Some(segment) if segment.id == next.0 && next.1 >= HEADER_LENGTH => {
                     Reporter(contents).count_record(&*meter, segment, next.1, &guard);
                 }
-                // Looked up again under the lock: a new segment may have an applied record by now.
+                // Look up the segment again under the lock, because a new segment may have received
+                // an applied record by now.
                 _ => Reporter(contents).advance(next, |_| {
                     contents.segments.from(next.0).map_or(END, |it| (it.id, HEADER_LENGTH))
                 }),
@@ -285,14 +302,14 @@ impl crate::KvStore {
 }
 
 impl Reporter<'_> {
-    /// Moves the first count on from `place`, unless it was restarted meanwhile.
+    /// Advances the initial scan from `place`, unless it has been restarted concurrently.
     fn advance(&self, place: Place, next: impl FnOnce(&dyn Meter) -> Place) {
         if let Some(count) = self.0.metering.lock().as_mut().filter(|count| count.next == place) {
             count.next = next(&*count.meter);
         }
     }
 
-    /// Counts the record at `offset` if it is current, and moves the first count behind it.
+    /// Counts the record at `offset` if it is live, and advances the initial scan past it.
     fn count_record(&self, meter: &dyn Meter, segment: &Segment, offset: u64, guard: &Guard) {
         let place = (segment.id, offset);
         let next_segment = (SegmentId(segment.id.0 + 1), 0);
@@ -314,7 +331,8 @@ impl Reporter<'_> {
         let hash = self.0.hash(&key);
         let location = segment.location(offset);
         let weigh = || self.weigh(meter, keyspace, segment, offset, guard);
-        // Read before the index is locked, as the value may not be in memory.
+        // Weigh the record before locking the index, because its value may have to be read from
+        // disk.
         let weight = keyspace.index.contains(guard, hash, &key, location).then(weigh);
         let index = keyspace.index.lock();
         let weight = index.contains(hash, &key, location).then(|| weight.unwrap_or_else(weigh));

@@ -88,24 +88,25 @@ use crate::recovery::{self, OnCorruption, RecoveryReport, Trust};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "server"), non_exhaustive)]
 pub struct Entry {
-    /// The key.
+    /// The bytes of the key.
     pub key: Vec<u8>,
-    /// The value.
+    /// The bytes of the value.
     pub value: Vec<u8>,
-    /// The application's tag of the value.
+    /// The application-defined tag stored with the value.
     pub tag: ValueTag,
-    /// The version of the value: the sequence of its write.
+    /// The value's version, which is the sequence number of the write that set it.
     pub version: Sequence,
-    /// The time of day at which the key expires, if it does.
+    /// The wall-clock time at which the key expires, or `None` if it never does.
     pub expires_at: Option<UnixMillis>,
 }
 
-/// An open store.
+/// A handle to an open store.
 ///
-/// Clones refer to the same store, and any number of threads can use it at once. The store is
+/// Clones refer to the same store, which any number of threads can use concurrently. The store is
 /// closed when [`close`](KvStore::close) is called or the last clone is dropped.
 ///
-/// It has the methods of [`Keyspace`], which apply to the default keyspace.
+/// A `KvStore` dereferences to its default [`Keyspace`], so all keyspace methods are available on
+/// it.
 #[derive(Clone, Debug)]
 pub struct KvStore {
     default: Keyspace,
@@ -114,7 +115,7 @@ pub struct KvStore {
 impl Deref for KvStore {
     type Target = Keyspace;
 
-    /// The default keyspace.
+    /// Returns the default keyspace.
     fn deref(&self) -> &Keyspace {
         &self.default
     }
@@ -129,7 +130,8 @@ struct Open {
     directory: PathBuf,
     report: RecoveryReport,
     corruption: Vec<Error>,
-    /// `None` once the store is closed. Pinned values share it.
+    /// The directory lock, or `None` once the store is closed. Pinned values share ownership of the
+    /// lock.
     lock: std::sync::Mutex<Option<Arc<dyn DiskLock>>>,
     /// The result of closing the store.
     closed: std::sync::Mutex<Option<Result<()>>>,
@@ -143,7 +145,7 @@ impl Open {
 
 /// Opening and closing a store.
 impl KvStore {
-    /// Opens the store in `directory` with [`Options::default`]. Creates it if there is none.
+    /// Opens the store in `directory` with [`Options::default`], creating it if it does not exist.
     #[cfg_attr(
         feature = "server",
         doc = "A KVS1 store is converted, and its files are kept in `kvs1-originals`."
@@ -152,23 +154,29 @@ impl KvStore {
         KvStore::open_with(directory, Options::default())
     }
 
-    /// Opens the store in `directory`. [`StoreAccess::ReadOnly`] requires no write permission.
+    /// Opens the store in `directory` with the given options. Opening it with
+    /// [`StoreAccess::ReadOnly`] does not require write permission.
     ///
     /// # Errors
     /// - [`Error::Locked`] if the store is already open.
-    /// - [`Error::NoStore`] if there is no store, and the options do not allow creating one.
+    /// - [`Error::NoStore`] if there is no store and the options do not allow creating one.
     /// - [`Error::ForeignFiles`] if the folder for the store's files belongs to another program.
-    /// - [`Error::TwoStores`] if the directory has a store in `segments` and one in `logs`.
+    /// - [`Error::TwoStores`] if the directory contains stores in both `segments` and `logs`.
     /// - [`Error::UnfinishedCopy`] if a backup or restore to this directory was interrupted.
-    /// - [`Error::Corrupt`] if data needed for opening is corrupt.
-    /// - [`Error::NewerFormat`], [`Error::InvalidOption`], [`Error::DiskFull`], [`Error::Io`].
+    /// - [`Error::Corrupt`] if data needed to open the store is corrupt.
+    /// - [`Error::NewerFormat`] if the store's format is newer than this version supports.
+    /// - [`Error::InvalidOption`] if the options are invalid.
+    /// - [`Error::DiskFull`] or [`Error::Io`] if disk access fails.
     pub fn open_with(directory: impl AsRef<Path>, options: Options) -> Result<KvStore> {
         KvStore::open_as(directory.as_ref(), options, OnCorruption::Refuse)
     }
 
-    /// Creates an empty store in memory, for tests. It is gone when the last handle is dropped. It
-    /// has no background threads, so stale data is removed only by [`compact`](KvStore::compact).
-    /// [`MemoryDisk`] allows other options, and reopening the store.
+    /// Creates an empty in-memory store, intended for tests. Its data is discarded when the last
+    /// handle is dropped.
+    ///
+    /// The store has no background threads, so stale data is reclaimed only by calling
+    /// [`compact`](KvStore::compact). Use [`MemoryDisk`] directly to choose other options or to
+    /// reopen the store.
     ///
     /// ```
     /// let store = aryavarth::KvStore::in_memory()?;
@@ -178,19 +186,20 @@ impl KvStore {
     /// ```
     ///
     /// # Errors
-    /// [`Error::DiskFull`] if there is too little memory.
+    /// Returns [`Error::DiskFull`] if there is not enough memory.
     pub fn in_memory() -> Result<KvStore> {
         let options = Options::default().disk(Arc::new(MemoryDisk::new()));
         let options = options.maintenance(Maintenance::Manual).durability(Durability::Os);
         KvStore::open_with("/memory", options)
     }
 
-    /// Opens the intact part of a corrupt store. The store is read-only, and nothing on disk
-    /// changes. [`skipped_corruption`](KvStore::skipped_corruption) lists what was skipped. A key
-    /// whose newest record is corrupt may have an older value, or none.
+    /// Opens the intact part of a corrupt store in read-only mode, without modifying any files.
+    ///
+    /// [`skipped_corruption`](KvStore::skipped_corruption) lists what was skipped. A key whose
+    /// newest record is corrupt may have an older value or be missing.
     ///
     /// # Errors
-    /// As [`open_with`](KvStore::open_with), except for corrupt segments.
+    /// Fails like [`open_with`](KvStore::open_with), except that corrupt segments are tolerated.
     pub fn salvage(directory: impl AsRef<Path>, options: Options) -> Result<KvStore> {
         let options = options.access(StoreAccess::ReadOnly);
         KvStore::open_as(directory.as_ref(), options, OnCorruption::Skip)
@@ -199,7 +208,7 @@ impl KvStore {
     fn open_as(directory: &Path, options: Options, on_corruption: OnCorruption) -> Result<KvStore> {
         options.validate()?;
         let options = options.adjusted_to_access();
-        // The process may change its working directory.
+        // Use an absolute path, because the process may later change its working directory.
         let absolute = options.disk.absolute(directory);
         let directory = &absolute.map_err(|error| Error::io("find", directory, error))?;
         let (names, lock) = recovery::lock(&options, directory)?;
@@ -212,7 +221,8 @@ impl KvStore {
             Writers::Allowed => recovery::recover_snapshot(&options, &names)?,
         };
         if on_corruption == OnCorruption::Skip && found.conversion.is_some() {
-            // KVS1 logs are text files, which users can repair themselves.
+            // Salvage does not handle KVS1 logs, which are text files that users can repair by
+            // hand.
             return Err(Error::NoStore { path: directory.to_owned() });
         }
         if options.access == StoreAccess::ReadOnly && found.conversion.is_some() {
@@ -249,51 +259,58 @@ impl KvStore {
         Ok(KvStore { default: Keyspace { open: Arc::new(open), state } })
     }
 
-    /// Closes the store for all handles: waits for running operations, syncs, and records a clean
-    /// shutdown. If the store is already closed, returns the result of that. The directory stays
-    /// locked while there is a [`PinnedValue`](crate::PinnedValue).
+    /// Closes the store for all handles. This waits for running operations, syncs the log, and
+    /// records a clean shutdown.
+    ///
+    /// If the store is already closed, returns the result of the earlier close. The directory stays
+    /// locked for as long as any [`PinnedValue`](crate::PinnedValue) exists.
     ///
     /// # Errors
-    /// [`Error::OutcomeUnknown`] or [`Error::Io`] if the last writes may not be durable. The store
-    /// is closed even then, but not after [`Error::Busy`].
+    /// Returns [`Error::OutcomeUnknown`] or [`Error::Io`] if the latest writes may not be durable;
+    /// the store is closed regardless. If [`Error::Busy`] is returned, the store remains open.
     pub fn close(self) -> Result<()> {
         self.open.close()
     }
 
-    /// The directory of the store.
+    /// Returns the path of the store's directory.
     pub fn directory(&self) -> &Path {
         &self.open.directory
     }
 
-    /// The corruption that [`salvage`](KvStore::salvage) skipped.
+    /// Returns the corruption that [`salvage`](KvStore::salvage) skipped while opening the store.
     pub fn skipped_corruption(&self) -> &[Error] {
         &self.open.corruption
     }
 }
 
-/// Several keyspaces at once.
+/// Snapshots and transactions that span multiple keyspaces.
 impl KvStore {
-    /// Begins a [`Snapshot`]: a read transaction over all keyspaces. Takes about a microsecond,
-    /// however large the store is, and a tenth of that more for each keyspace. Each transaction begins one.
+    /// Takes a [`Snapshot`], which is a read-only transaction over all keyspaces.
+    ///
+    /// This takes about a microsecond regardless of the store's size, plus a tenth of a microsecond
+    /// per keyspace. Every transaction takes a snapshot internally.
     ///
     /// # Errors
-    /// [`Error::Closed`].
+    /// Returns [`Error::Closed`] if the store has been closed.
     pub fn snapshot(&self) -> Result<Snapshot> {
         Snapshot::begin(&self.open)
     }
 
-    /// Runs `run` as a transaction over all keyspaces. It is serializable: the result is as if no
-    /// other write had happened during it. If `run` returns an error, nothing is written. On return,
-    /// the writes are as durable as the options require.
+    /// Executes `run` as a serializable transaction over all keyspaces.
     ///
-    /// If another write has changed what the transaction has read, `run` is called again. So it should
-    /// have no other effects. The first three runs lock nothing. Then the transaction gets a turn: other
-    /// writers wait until it commits. If keys that it has read expire during two runs of its turn, the
-    /// second one commits nevertheless.
+    /// The result is the same as if no other write had happened concurrently. If `run` returns an
+    /// error, nothing is written. When this method returns, the writes are as durable as the
+    /// options require.
     ///
-    /// A read in `run` may return [`Error::Conflict`]: pass it on. Writes to this store that bypass the
-    /// [`Transaction`] return [`Error::InTransaction`]. For transactions that only read, a
-    /// [`snapshot`](KvStore::snapshot) is simpler and never repeated.
+    /// If another write changes data that the transaction has read, `run` is called again, so it
+    /// should have no side effects. The first three attempts are optimistic and take no locks.
+    /// After that, the transaction gains exclusive write access and other writers wait until it
+    /// commits. If keys that it has read expire during two of these exclusive attempts, the second
+    /// one commits anyway.
+    ///
+    /// A read inside `run` may return [`Error::Conflict`], which `run` should propagate. Writes to
+    /// this store that bypass the [`Transaction`] return [`Error::InTransaction`]. For read-only
+    /// work, a [`snapshot`](KvStore::snapshot) is simpler and is never retried.
     ///
     /// ```
     /// use aryavarth::{Error, KvStore};
@@ -317,9 +334,10 @@ impl KvStore {
     /// ```
     ///
     /// # Errors
-    /// Those of `run`, and as [`Keyspace::write`]. [`Error::Conflict`] if `run` always waits for another
-    /// thread that changes what it has read. [`Error::SnapshotEnded`] if its [`Snapshot`]
-    /// ends again and again, which other snapshots can cause, too.
+    /// Returns any error from `run`, and can fail like [`Keyspace::write`]. Returns
+    /// [`Error::Conflict`] if every attempt waits for another thread that modifies what it has
+    /// read. Returns [`Error::SnapshotEnded`] if its [`Snapshot`] is repeatedly invalidated, which
+    /// other snapshots can also cause.
     pub fn transaction<T, E: From<Error>>(
         &self,
         run: impl FnMut(&mut Transaction) -> std::result::Result<T, E>,

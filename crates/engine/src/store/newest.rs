@@ -1,5 +1,7 @@
-//! Writes that depend on the newest state of keys. The decision and the append happen under the
-//! lock of the appender, so no other write can intervene.
+//! Writes that depend on the latest state of their keys, including writes that are still in flight.
+//!
+//! The decision and the append both happen under the appender lock, so no other write can come
+//! between them.
 //!
 //! ```text
 //!  lock ─▶ newest state of each key: in flight, or in the index ─▶ decide ─┬─▶ append ─▶ commit
@@ -7,8 +9,8 @@
 //!                                                                              state is durable
 //! ```
 //!
-//! A refusal is based on writes that may still be lost, for example in a power failure. So it is
-//! returned only after these writes are durable.
+//! A decision not to write may be based on in-flight writes that a power failure could still lose.
+//! It is therefore returned only once those writes are durable.
 
 use std::cell::Cell;
 
@@ -27,26 +29,27 @@ use crate::store::contents::{Contents, retry_if_file_gone};
 use crate::store::turns::Turn;
 use crate::store::write::BatchWriter;
 
-/// The newest value of a key.
+/// The metadata of a key's newest value, which may still be in flight.
 #[derive(Clone, Copy, Debug)]
 pub struct Current {
     location: Location,
     pub sequence: Sequence,
-    /// As a time of the expiry clock.
+    /// The value's expiry time on the store's expiry clock, if any.
     pub expires_at: Option<UnixMillis>,
-    /// Whether it may take long to read the value.
+    /// Whether the value is large enough that reading it may be slow.
     pub is_long: bool,
 }
 
-/// What to do after the newest state was read, and the result of that.
+/// Whether a conditional write proceeds, as decided from the latest state of its keys.
 pub enum Decision<W, D> {
-    /// Write this.
+    /// The write proceeds. Holds the operations to write or, once they are written, the result.
     Write(W),
-    /// Write nothing, and return this.
+    /// Nothing is written, and the contained value is returned to the caller.
     Decline(D),
 }
 
-/// The newest state of all keys. No write can change it while this exists.
+/// A view of the latest state of all keys, including in-flight writes. It borrows the locked
+/// appender, so no write can change that state while the view exists.
 pub struct Newest<'a> {
     contents: &'a Contents,
     appender: &'a Appender,
@@ -59,15 +62,16 @@ impl<'a> Newest<'a> {
         Newest { contents, appender, guard: pin(), saw_in_flight: Cell::new(false) }
     }
 
-    /// Whether a state that was read is not yet applied, and may still be lost.
+    /// Returns whether any lookup observed an in-flight write, which could still be lost.
     pub fn saw_in_flight(&self) -> bool {
         self.saw_in_flight.get()
     }
 
-    /// The newest value of `key`, unless it has expired.
+    /// Returns the newest value of `key`, or `None` if it is absent or has expired.
     ///
     /// # Errors
-    /// [`Error::Corrupt`], [`Error::Io`], [`Error::NoKeyspace`].
+    /// Returns [`Error::Corrupt`] or [`Error::Io`] if the record cannot be read, or
+    /// [`Error::NoKeyspace`] if the keyspace does not exist.
     pub fn get(&self, keyspace: KeyspaceNumber, key: &[u8]) -> Result<Option<Current>> {
         if let Some(in_flight) = self.appender.in_flight.get(keyspace, key) {
             self.saw_in_flight.set(true);
@@ -85,8 +89,9 @@ impl<'a> Newest<'a> {
         Ok(current)
     }
 
-    /// The record at `location` if it belongs to `key`. Before it is treated as expired, its
-    /// checksum is checked. Otherwise a flipped bit could make an existing key appear missing.
+    /// Returns the metadata of the record at `location` if it belongs to `key`. The checksum is
+    /// verified before the record is treated as expired, because a flipped bit could otherwise make
+    /// an existing key appear to be missing.
     fn match_key(&self, location: Location, key: &[u8]) -> Result<Option<Found>> {
         match self.contents.match_key(location, key, &self.guard)? {
             Some(found) if self.contents.is_expired(found.expires_at) => {
@@ -99,16 +104,16 @@ impl<'a> Newest<'a> {
 
     fn unexpired(&self, location: Location, found: Found) -> Option<Current> {
         let Found { length, sequence, expires_at, kind } = found;
-        // A record that contains only a deadline refers to the record of a long value.
+        // A `Deadline` record is short itself, but always points to a long value.
         let is_long = length >= LONG_VALUE as u64 || kind == Kind::Deadline;
         let current = Current { location, sequence, expires_at, is_long };
         (!self.contents.is_expired(expires_at)).then_some(current)
     }
 
-    /// Passes the record of `current` with its value to `take`.
+    /// Calls `take` with the full record that `current` describes, including its value.
     ///
     /// # Errors
-    /// [`Error::Corrupt`], [`Error::Io`].
+    /// Returns [`Error::Corrupt`] or [`Error::Io`] if the record cannot be read.
     pub fn read<R>(
         &self,
         current: Current,
@@ -119,12 +124,12 @@ impl<'a> Newest<'a> {
 }
 
 impl BatchWriter {
-    /// Passes the newest state to `decide`, and writes the operations that it returns. On return
-    /// they are applied, and as durable as the options require. `decide` may be called again if
-    /// nothing was written.
+    /// Calls `decide` with the latest state of the store and writes the operations that it returns.
+    /// They are applied, and as durable as the options require, when this returns. `decide` may be
+    /// called again if an attempt wrote nothing.
     ///
     /// # Errors
-    /// See [`Keyspace::write`](crate::Keyspace::write), and those of `decide`.
+    /// Fails like [`Keyspace::write`](crate::Keyspace::write), or with any error from `decide`.
     pub fn write_decided<'o, W: AsRef<[Operation<'o>]>, D>(
         &self,
         decide: impl Fn(&Newest<'_>) -> Result<Decision<W, D>>,
@@ -132,7 +137,8 @@ impl BatchWriter {
         self.write_decided_in(&mut None, decide)
     }
 
-    /// As [`write_decided`](BatchWriter::write_decided). The caller's turn ends if it writes.
+    /// Works like [`write_decided`](BatchWriter::write_decided) for a caller that may hold
+    /// exclusive write access in `turn`. That access is released if the write proceeds.
     pub fn write_decided_in<'o, W: AsRef<[Operation<'o>]>, D>(
         &self,
         turn: &mut Option<Turn<'_>>,
@@ -154,7 +160,8 @@ impl BatchWriter {
         let decided =
             self.compactor.with_space(|| claim.get(), || self.try_to_write_decided(&decide))?;
         if matches!(decided, Decision::Write(_)) {
-            // Afterwards, as only the decision shows whether the write removes.
+            // Apply backpressure after the write, because only the decision reveals whether it is a
+            // removal, which is exempt.
             self.compactor.await_credit(|| claim.get());
         }
         Ok(decided)
@@ -186,9 +193,9 @@ impl BatchWriter {
         Ok(outcome)
     }
 
-    /// Writes `operation` if the newest value of its key has this version. Otherwise waits until
-    /// the newer state is committed, and returns `None`. A long value is compared with the current
-    /// one before the appender is locked, so that other writers need not wait.
+    /// Writes `operation` if its key's newest value has the given version. Otherwise waits for the
+    /// newer state to commit and returns `None`. A long value is compared with the current one
+    /// before the appender is locked, to avoid blocking other writers.
     pub fn write_if_current(
         &self,
         operation: Operation<'_>,
@@ -227,21 +234,24 @@ impl BatchWriter {
         Ok(None)
     }
 
-    /// The newest entry of `key`. It may not be durable yet.
+    /// Returns the newest entry for `key`, which may not be durable yet.
     ///
     /// # Errors
-    /// As [`read`](Contents::read), and [`Error::NoKeyspace`].
+    /// Fails like [`read`](Contents::read), or with [`Error::NoKeyspace`] if the keyspace does not
+    /// exist.
     pub fn newest_entry(&self, keyspace: &KeyspaceState, key: &[u8]) -> Result<Option<Entry>> {
-        // Loads the record into memory, so that no writer waits for the device below.
+        // Load the record into memory first, so that the lookup under the appender lock does not
+        // make writers wait for the disk.
         self.contents.read(keyspace, key, |_| ())?;
         self.read_newest(keyspace.number, key, |record| self.contents.entry(record))
     }
 
-    /// Passes the newest record of `key` with its value to `take`, without holding the lock of the
-    /// appender meanwhile. `None` if the key has no value. It may not be durable yet.
+    /// Calls `take` with the newest record for `key`, which may not be durable yet. The appender
+    /// lock is not held while the value is read. Returns `None` if the key does not exist.
     ///
     /// # Errors
-    /// [`Error::Corrupt`], [`Error::Io`], [`Error::NoKeyspace`].
+    /// Returns [`Error::Corrupt`] or [`Error::Io`] if the record cannot be read, or
+    /// [`Error::NoKeyspace`] if the keyspace does not exist.
     pub fn read_newest<R>(
         &self,
         keyspace: KeyspaceNumber,
@@ -249,7 +259,7 @@ impl BatchWriter {
         mut take: impl FnMut(&Record<'_>) -> R,
     ) -> Result<Option<R>> {
         retry_if_file_gone(|| {
-            // Keeps the record in place, so that it can be read without the lock.
+            // Pinning keeps the record readable after the appender lock is released.
             let guard = pin();
             let appender = self.log_end.lock();
             let current = Newest::new(&self.contents, &appender).get(keyspace, key)?;
@@ -260,8 +270,8 @@ impl BatchWriter {
     }
 }
 
-/// Passes the record of `current` with its value to `take`. `guard` must have been taken before
-/// `current` was looked up.
+/// Calls `take` with the full record that `current` describes. `guard` must have been acquired
+/// before `current` was looked up.
 fn read_current<R>(
     contents: &Contents,
     guard: &Guard,

@@ -1,4 +1,4 @@
-//! What only ordered keyspaces can do: ranges, the first and last keys, and ranks.
+//! Operations specific to ordered keyspaces: range queries, first and last keys, and ranks.
 
 mod bounds;
 #[cfg(feature = "server")]
@@ -28,11 +28,11 @@ use crate::store::contents::{Contents, retry_if_file_gone};
 use crate::store::keyspace_change::KeyspaceChange;
 use crate::store::{Entry, Keyspace, KvStore};
 
-/// Keys in order. For these methods, the keyspace must be [ordered](Keyspace::ordered). Otherwise
-/// they return [`Error::WrongKind`].
+/// Operations that depend on key order. They return [`Error::WrongKind`] unless the keyspace is
+/// [ordered](Keyspace::ordered).
 impl Keyspace {
-    /// Iterates over the keys in a range, in the order of their bytes, from either end. See [`Range`]
-    /// for the guarantees.
+    /// Returns a double-ended iterator over the entries in `range`, in lexicographic byte order.
+    /// See [`Range`] for its consistency guarantees.
     ///
     /// ```
     /// # use aryavarth::{Keyspace, KvStore};
@@ -57,28 +57,28 @@ impl Keyspace {
         Range::new(self, Owned::of_prefix(prefix.as_ref()))
     }
 
-    /// The entry with the smallest key.
+    /// Returns the entry with the smallest key.
     pub fn first(&self) -> Result<Option<Entry>> {
         Range::new(self, Owned::new(..)).only(End::Start)
     }
 
-    /// The entry with the greatest key.
+    /// Returns the entry with the greatest key.
     pub fn last(&self) -> Result<Option<Entry>> {
         Range::new(self, Owned::new(..)).only(End::End)
     }
 
-    /// The entry with the smallest key in a range.
+    /// Returns the entry with the smallest key in `range`.
     pub fn first_in(&self, range: impl KeyRange) -> Result<Option<Entry>> {
         Range::new(self, Owned::new(range)).only(End::Start)
     }
 
-    /// The entry with the greatest key in a range.
+    /// Returns the entry with the greatest key in `range`.
     pub fn last_in(&self, range: impl KeyRange) -> Result<Option<Entry>> {
         Range::new(self, Owned::new(range)).only(End::End)
     }
 
-    /// Removes the entry with the smallest key, and returns it. Several threads get different
-    /// entries.
+    /// Removes and returns the entry with the smallest key. Concurrent callers never receive the
+    /// same entry.
     ///
     /// ```
     /// # use aryavarth::{Keyspace, KvStore};
@@ -111,11 +111,12 @@ impl Keyspace {
         Ok(None)
     }
 
-    /// Removes all keys in a range, atomically. Returns their number. Expired keys may count.
+    /// Atomically removes all keys in `range` and returns how many there were, possibly including
+    /// expired keys.
     ///
-    /// Up to 1000 keys are removed as by a batch. For more, this takes milliseconds, however many there
-    /// are: it writes only the manifest, and compaction frees their space later. Such a removal is
-    /// durable on return.
+    /// Up to 1000 keys are removed with an ordinary batch. A larger range is recorded only in the
+    /// manifest, which takes milliseconds regardless of its size and is durable when this returns.
+    /// Compaction reclaims the space later.
     ///
     /// ```
     /// # use aryavarth::{Keyspace, KvStore};
@@ -130,19 +131,20 @@ impl Keyspace {
     /// # Ok::<(), aryavarth::Error>(())
     /// ```
     #[cfg_attr(feature = "server", doc = "\n# Panics\nIf the store has replicated logs.")]
-    ///
     /// # Errors
-    /// Also [`Error::WrongKind`]. [`Error::TooLarge`] if a batch for the keys is too long, and the
-    /// manifest already lists 256 KiB of removed ranges with keys between them.
-    /// [Compact](crate::KvStore::compact) the store then.
+    /// In addition to the usual write errors, returns [`Error::WrongKind`] for a hashed keyspace.
+    /// Returns [`Error::TooLarge`] if the keys do not fit in one batch and the manifest already
+    /// lists 256 KiB of removed ranges that are separated by live keys. In that case,
+    /// [compact](crate::KvStore::compact) the store.
     pub fn remove_range(&self, range: impl KeyRange) -> Result<u64> {
         self.remove_all(&Owned::new(range))
     }
 
-    /// Removes all keys that begin with `prefix`, as [`remove_range`](Keyspace::remove_range).
+    /// Atomically removes all keys that begin with `prefix`, in the same way as
+    /// [`remove_range`](Keyspace::remove_range).
     ///
     /// # Errors
-    /// As [`remove_range`](Keyspace::remove_range).
+    /// Returns the same errors as [`remove_range`](Keyspace::remove_range).
     pub fn remove_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<u64> {
         self.remove_all(&Owned::of_prefix(prefix.as_ref()))
     }
@@ -160,8 +162,8 @@ impl Keyspace {
         store.transaction(|tx| tx.remove_range(self, range.bounds()))
     }
 
-    /// Number of keys in a range. Takes the same time however many there are. Expired keys count
-    /// until the store removes them.
+    /// Returns the number of keys in `range`. The cost does not depend on the size of the range.
+    /// Expired keys are counted until the store removes them.
     pub fn count(&self, range: impl KeyRange) -> Result<u64> {
         self.look(|tree, keys| {
             let ranks = tree.view(keys.guard).ranks(range.bounds(), keys)?;
@@ -169,13 +171,14 @@ impl Keyspace {
         })
     }
 
-    /// Number of keys that are less than `key`, which need not exist. Expired keys count until the
-    /// store removes them.
+    /// Returns the number of keys that are less than `key`, which need not exist. Expired keys are
+    /// counted until the store removes them.
     pub fn rank(&self, key: impl AsRef<[u8]>) -> Result<u64> {
         self.look(|tree, keys| tree.view(keys.guard).rank(key.as_ref(), keys))
     }
 
-    /// The entry with this [`rank`](Keyspace::rank), from 0. If it has expired, the next one.
+    /// Returns the entry with the given zero-based [`rank`](Keyspace::rank), or the next unexpired
+    /// entry if that one has expired.
     pub fn nth(&self, rank: u64) -> Result<Option<Entry>> {
         let key = self.look(|tree, LogKeys { guard, .. }| {
             key_of_rank(self.contents(), &tree.view(guard), rank, guard)
@@ -183,12 +186,13 @@ impl Keyspace {
         key.map_or(Ok(None), |key| Range::new(self, Owned::new(key..)).only(End::Start))
     }
 
-    /// Calls `read` with the current version. It should take only microseconds, because no memory
-    /// that it may use is freed meanwhile. `read` may be called again if compaction has just
-    /// removed a file; the last result counts.
+    /// Calls `read` with a consistent view of the keyspace's current version.
+    ///
+    /// `read` should take only microseconds, because it blocks memory reclamation. It may be called
+    /// again if compaction has just removed a file, in which case the last result is returned.
     ///
     /// # Errors
-    /// Also those of `read`.
+    /// In addition to the usual read errors, returns any error from `read`.
     #[cfg(feature = "server")]
     pub fn in_order<T>(&self, mut read: impl FnMut(&OrderedView<'_>) -> Result<T>) -> Result<T> {
         let contents = self.contents();
@@ -197,7 +201,8 @@ impl Keyspace {
         })
     }
 
-    /// Searches the tree, while no record that it refers to is removed.
+    /// Runs `search` on the tree with the thread pinned, so that the records it refers to stay
+    /// readable.
     fn look<T>(&self, mut search: impl FnMut(&Tree, &LogKeys<'_>) -> Result<T>) -> Result<T> {
         let contents = self.contents();
         let tree = self.tree()?;
@@ -215,7 +220,7 @@ impl Keyspace {
     }
 }
 
-/// The key with this rank in a version of a tree.
+/// Returns the key with the given rank in a version of the tree.
 pub(super) fn key_of_rank(
     contents: &Contents,
     tree: &View<'_>,

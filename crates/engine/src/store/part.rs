@@ -1,4 +1,4 @@
-//! Answers questions about a key without reading all of a long value.
+//! Reads a key's metadata and part of its value, without reading all of a long value.
 
 use crate::error::Result;
 use crate::ids::UnixMillis;
@@ -8,12 +8,12 @@ use crate::reclaim::Guard;
 use crate::record::{Kind, Record, ValuePlace};
 use crate::store::contents::{Contents, retry_if_file_gone};
 
-/// Receives a record with a part of its value, and the length of the whole value.
+/// A callback that receives a record with a partial value, and the length of the whole value.
 type Take<'t> = &'t mut dyn FnMut(&Record<'_>, usize);
 
 impl Contents {
-    /// As [`read_at`](Contents::read_at), for a part of the value.
-    /// Returns whether the key has a value.
+    /// Reads a key like [`read_at`](Contents::read_at), but passes only part of its value to
+    /// `take`. Returns whether the key exists.
     pub fn read_part(
         &self,
         (keyspace, key, part): (&KeyspaceState, &[u8], ValuePart<'_>),
@@ -68,7 +68,7 @@ impl Contents {
                     is_it
                 })
             })?;
-        // A whole read decides whether a missing value is corruption.
+        // Fall back to a full read, which determines whether a missing value indicates corruption.
         Ok(is_taken
             || self.with_value(guard, record, &mut |it| take(it, it.value.len()))?.is_some())
     }

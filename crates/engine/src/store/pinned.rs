@@ -1,4 +1,4 @@
-//! Values that are read without a copy and outlive the read.
+//! Zero-copy values that remain valid after the read that returned them.
 
 use std::fmt;
 use std::ops::Deref;
@@ -12,23 +12,25 @@ use crate::reclaim::pin;
 use crate::record::{Record, ValuePlace};
 use crate::store::Keyspace;
 
-/// A value, borrowed from the store's files. Created by [`Keyspace::get_pinned`].
+/// A value borrowed from the store's files, created by [`Keyspace::get_pinned`].
 ///
-/// It stays the same when the key is written or removed, and after the store is closed. As long as
-/// it exists, the disk space of its file is not freed, and no other process can open the store for
-/// writing. Short values are copied, and have neither effect.
+/// The value is unaffected if its key is overwritten or removed, or if the store is closed. While
+/// it exists, the disk space of its file is not freed and no other process can open the store for
+/// writing. Short values are copied instead, so they have neither effect.
 pub struct PinnedValue(Bytes);
 
 enum Bytes {
     Copied(Box<[u8]>),
-    // Dropped in this order: another process may truncate the file as soon as the lock is free.
+    // `bytes` must be dropped before `_lock`, because another process may truncate the file as soon
+    // as the lock is released.
     Mapped { bytes: PinnedBytes, _lock: Arc<dyn DiskLock> },
 }
 
 impl PinnedValue {
-    /// Whether everything that was read from the value so far was correct. If the disk fails to
-    /// load a part later, that part reads as zeros, and this returns false. Then
-    /// [`get`](Keyspace::get) returns the value, or the error.
+    /// Returns whether all bytes read from the value so far were correct.
+    ///
+    /// If the disk later fails to load part of the value, that part reads as zeros and this returns
+    /// `false`. In that case, call [`get`](Keyspace::get) to obtain either the value or the error.
     pub fn is_intact(&self) -> bool {
         match &self.0 {
             Bytes::Copied(_) => true,
@@ -55,7 +57,7 @@ impl PinnedValue {
                         None => (Some(segment), location.offset()),
                         Some(at) => (contents.segments.referenced(at.segment, &guard), at.offset),
                     };
-                    // A writer in another process may truncate the file.
+                    // Copy the value if a writer in another process could truncate the file.
                     let owner = owner.filter(|_| writers == Writers::Excluded);
                     let pinned =
                         owner.and_then(|it| PinnedBytes::new(it, &guard, offset, whole.value));
@@ -165,7 +167,7 @@ mod tests {
         assert_eq!(first.file().length(), length);
         assert_eq!(*value, [7; LONG]);
         drop(value);
-        // Other tests in this process may delay it.
+        // Retry, because other tests in this process can delay the truncation.
         let is_truncated = |_| {
             segments.cut(&first, HEADER_LENGTH).unwrap();
             first.file().length() == HEADER_LENGTH

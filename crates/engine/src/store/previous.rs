@@ -1,11 +1,11 @@
-//! Finds the records that the operations of a batch replace.
+//! Looks up the existing records that a batch's operations will replace.
 //!
 //! ```text
 //!  up to 32 keys ─▶ inner nodes, level by level ─▶ leaves ─▶ records ─▶ compare the keys
 //! ```
 //!
-//! In an ordered keyspace, each step waits for memory. All keys take a step together, so they wait
-//! at the same time.
+//! In an ordered keyspace, each of these steps incurs a cache miss. All keys advance through the
+//! steps together, so that their misses overlap.
 
 use std::sync::atomic::Ordering;
 
@@ -21,14 +21,15 @@ use crate::reclaim::Guard;
 use crate::replicated::tables::Replicas;
 use crate::store::contents::{Contents, retry_if_file_gone};
 
-/// What the index has for a key before a write.
+/// The result of looking up a key's existing record before a write.
 #[derive(Clone, Copy, Debug)]
 pub struct Previous {
     pub hash: KeyHash,
-    /// The location and length of its record, if it has one.
+    /// The location and length of the key's record, if it has one.
     pub record: Option<(Location, u64)>,
     pub way: Way,
-    /// Whether nothing was read. The key may then have a record although `record` is `None`.
+    /// Whether the lookup was skipped, in which case the key may exist even though `record` is
+    /// `None`.
     pub is_blind: bool,
 }
 
@@ -38,10 +39,11 @@ impl Previous {
     }
 }
 
-/// A key with its keyspace and its hash.
+/// A key to look up, together with its keyspace and hash.
 pub type Wanted<'a> = (&'a KeyspaceState, KeyHash, &'a [u8]);
 
-/// The record that a set of a key need not read now, with its segment.
+/// Returns the segment and location of the key's probable record, if a `Set` may replace that
+/// record without reading it first.
 #[inline]
 pub fn displaceable<'g>(
     contents: &'g Contents,
@@ -50,7 +52,8 @@ pub fn displaceable<'g>(
     (keyspace, hash, key): Wanted<'_>,
 ) -> Option<(&'g Segment, Location)> {
     let segments = &*contents.segments;
-    // The check of an entry must find the corruption on which applying it could fail.
+    // With known corruption, always read the old record, so that checking a replicated entry
+    // detects anything that could make applying it fail.
     let may_fail_to_apply = || replicas.in_use() && contents.hides_keys.load(Ordering::Acquire);
     let is_allowed = segments.memory.is_exceeded()
         && !contents.keyspaces.backlog.is_full(segments)
@@ -59,7 +62,7 @@ pub fn displaceable<'g>(
     is_allowed.then(|| blind::displaceable(segments, keyspace, (hash, key), guard))?
 }
 
-/// Whether a set of a key should skip its old record, because that is not in memory.
+/// Returns whether a `Set` should skip reading the key's old record because it is not in memory.
 #[inline]
 pub fn is_skipped(
     contents: &Contents,
@@ -71,7 +74,7 @@ pub fn is_skipped(
         .is_some_and(|(segment, old)| !segment.is_resident(guard, old.offset()))
 }
 
-/// Whether a search for a key would wait for the device.
+/// Returns whether looking up the key would have to read from disk.
 pub fn is_cold(contents: &Contents, guard: &Guard, (keyspace, hash, key): Wanted<'_>) -> bool {
     let is_cold = |location: Location| {
         Ok::<_, ()>(!contents.segment(location, guard).is_resident(guard, location.offset()))
@@ -79,10 +82,10 @@ pub fn is_cold(contents: &Contents, guard: &Guard, (keyspace, hash, key): Wanted
     keyspace.index.find(guard, hash, key, is_cold) != Ok(None)
 }
 
-/// Finds the record of one key.
+/// Looks up the existing record of a single key.
 ///
 /// # Errors
-/// If a record that may belong to the key cannot be read.
+/// Fails if a record that may belong to the key cannot be read.
 #[inline]
 pub fn find(contents: &Contents, guard: &Guard, wanted: Wanted<'_>) -> Result<Previous> {
     let (keyspace, hash, key) = wanted;
@@ -90,8 +93,8 @@ pub fn find(contents: &Contents, guard: &Guard, wanted: Wanted<'_>) -> Result<Pr
     Ok(Previous { hash, record, way: Way::UNKNOWN, is_blind: false })
 }
 
-/// Finds the records of up to [`PREFETCHED`](crate::ordered::PREFETCHED) keys, and adds them to
-/// `found`. Only the keys of the first ordered keyspace are searched together.
+/// Looks up as many as [`PREFETCHED`](crate::ordered::PREFETCHED) keys and appends the results to
+/// `found`. Only the keys in the first ordered keyspace are searched as a batch.
 pub fn find_together(
     contents: &Contents,
     guard: &Guard,
@@ -110,7 +113,8 @@ pub fn find_together(
     let mut searches = searches.unwrap_or_default().into_iter();
     for wanted in keys {
         let search = if is_searched(wanted) { searches.next() } else { None };
-        // After an error, a search of its own shows whether compaction has just moved the record.
+        // On error, fall back to an individual lookup, because compaction may have just moved the
+        // record.
         let confirmed = search.and_then(|search| confirm(contents, guard, *wanted, &search).ok());
         found.push(match confirmed {
             Some(previous) => previous,
@@ -120,7 +124,7 @@ pub fn find_together(
     Ok(())
 }
 
-/// Searches a tree for keys, and starts to load the records that may belong to them.
+/// Looks up a batch of keys in a tree and prefetches their candidate records.
 pub fn search_together<'g, 'k>(
     contents: &'g Contents,
     guard: &'g Guard,

@@ -1,4 +1,6 @@
-//! Quarantine: keeps recovery from reading a corrupt place that is no longer needed.
+//! Quarantines corrupt data that is no longer needed, so that recovery does not read it and fail.
+//!
+//! What this takes depends on the state of the affected segment:
 //!
 //! ```text
 //!  sealed, covered by the checkpoint, no entries of replicated logs   ─▶ recovery does not read it
@@ -6,8 +8,8 @@
 //!  has entries that a replicated log may read                         ─▶ the caller must purge these first
 //! ```
 //!
-//! The corrupt data stays in the file. `verify` still reports it, and so does an opening without a
-//! valid checkpoint.
+//! The corrupt bytes remain in the file. They are still reported by `verify`, and by recovery if
+//! there is no valid checkpoint.
 
 use crate::error::{Error, Result};
 use crate::ids::{EntryIndex, ShardId};
@@ -15,22 +17,24 @@ use crate::log::Segment;
 use crate::replicated::read_entry;
 use crate::store::core::Core;
 
-/// Whether recovery skips a corrupt place.
+/// The result of trying to make recovery skip a corrupt position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Quarantined {
-    /// It is skipped if the checkpoint is valid.
+    /// Recovery will skip the position, provided that the checkpoint is valid.
     Yes,
-    /// Recovery needs entries there. Purge each of these logs up to this entry and try again.
+    /// The segment contains entries that recovery needs. Purge each listed shard's log up to the
+    /// given index, and try again.
     Needed(Vec<(ShardId, EntryIndex)>),
     /// An operation on the segment has not finished. Try again later.
     NotYet,
-    /// The place contains an entry that was not applied and cannot be read. Its log can never
-    /// continue. Replace the store.
+    /// The segment contains an unapplied entry that cannot be read, so its log can never make
+    /// progress. The store must be replaced.
     Never,
 }
 
 impl Core {
-    /// The segment and offset of a corrupt place. `None` if the segment was removed.
+    /// Returns the segment and offset that a corruption error refers to, or `None` if the segment
+    /// has been removed.
     pub(super) fn place_of(&self, corruption: &Error) -> Option<(std::sync::Arc<Segment>, u64)> {
         let Error::Corrupt { path, offset, .. } = corruption else { return None };
         let segment =
@@ -53,7 +57,8 @@ impl Core {
         }
         drop(appender);
         self.syncer.seal_filled()?;
-        // If there is no space for new states, the old ones here are still needed.
+        // If there is no space to write new states, the ones in this segment remain needed and it
+        // cannot be quarantined yet.
         let _ = self.save_states();
         let needed = self.replicas.entries_in(segment.id);
         if !needed.is_empty() {
@@ -107,7 +112,8 @@ mod tests {
         found.remove(0)
     }
 
-    /// A corrupt place that prevents an opening no longer does so after it was quarantined.
+    /// Asserts that the corruption prevents the store from opening until it is quarantined, but not
+    /// afterwards.
     fn is_quarantined(store: &KvStore, disk: &SimDisk, content: &CorruptContent) {
         assert!(matches!(open(&killed(disk)), Err(Error::Corrupt { .. })));
         let place = scrub(store);
@@ -115,14 +121,14 @@ mod tests {
         assert!(!store.is_quarantined(&place.error).unwrap());
         assert_eq!(store.quarantine(&place.error).unwrap(), Quarantined::Yes);
         assert!(store.is_quarantined(&place.error).unwrap());
-        // Another checkpoint keeps the quarantine, and later writes are found.
+        // The quarantine survives another checkpoint, and later writes are still recovered.
         store.checkpoint().unwrap();
         store.set("later", "<later>").unwrap();
         let again = open(&killed(disk)).unwrap();
         assert!(again.is_quarantined(&place.error).unwrap());
         assert_eq!(again.get("later").unwrap().as_deref(), Some(&b"<later>"[..]));
         assert_eq!(again.len(), store.len());
-        // `verify` still reports it.
+        // `verify` still reports the quarantined corruption.
         assert_eq!(again.verify(|_| ()).unwrap().corruption.len(), 1);
     }
 
@@ -151,7 +157,7 @@ mod tests {
         let store = written(&disk, 50);
         store.remove("key 7").unwrap();
         store.set("key 8", "behind").unwrap();
-        // Its only other place is the tombstone's.
+        // The last occurrence of the key in the log is in its tombstone.
         let bytes = b"key 7";
         let path = disk.files().into_iter().map(|(path, _)| path);
         let (path, place) = path
@@ -198,7 +204,7 @@ mod tests {
         corrupt(&disk, b"hidden");
         assert_eq!(scrub(&store).content, CorruptContent::UnknownKey);
         write(&log, 3, &["first"]).unwrap();
-        // Not even the part of it that could be.
+        // An entry that touches the corrupt key is not applied at all, not even for its other keys.
         for index in [4, 5] {
             let applied = write(&log, index, &["third", "hidden"]);
             assert!(matches!(applied, Err(Error::Corrupt { .. })), "{applied:?}");

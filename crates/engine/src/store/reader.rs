@@ -1,4 +1,4 @@
-//! Reads without copying: the values are borrowed from the log.
+//! Zero-copy reads, which borrow values directly from the log.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -10,14 +10,18 @@ use crate::reclaim::{Guard, pin};
 use crate::record::{Record, encoded_length};
 use crate::store::Keyspace;
 
-/// Reads without copying. Each read returns the newest value, so two reads may see a batch that was
-/// written between them only in part: a [`Snapshot`](crate::Snapshot) is of one moment. While a reader
-/// exists, no memory that it may use is freed. So it should last only microseconds, or as long as one
-/// reply takes. The time for expiry does not advance in it.
+/// A handle for zero-copy reads.
+///
+/// Each read returns the latest value, so two reads may observe only part of a batch that was
+/// written between them. Use a [`Snapshot`](crate::Snapshot) for a consistent view. All reads
+/// through one reader evaluate expiry at the same timestamp.
+///
+/// A reader blocks memory reclamation, so it should live only for microseconds, or for as long as
+/// it takes to build one reply.
 pub struct Reader<'s> {
     keyspace: &'s Keyspace,
     guard: Guard,
-    /// `None` until the time is first used.
+    /// The timestamp used to evaluate expiry, or `None` until it is first needed.
     moment: Cell<Option<Moment>>,
 }
 
@@ -25,18 +29,18 @@ pub struct Reader<'s> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "server"), non_exhaustive)]
 pub struct EntryRef<'a> {
-    /// The keyspace of the key.
+    /// The number of the keyspace that the key belongs to.
     pub keyspace: KeyspaceNumber,
-    /// The key.
+    /// The bytes of the key.
     pub key: &'a [u8],
-    /// The value.
+    /// The bytes of the value.
     pub value: &'a [u8],
-    /// The application's tag of the value.
+    /// The application-defined tag stored with the value.
     pub tag: ValueTag,
-    /// The version of the value: the sequence of its write.
+    /// The value's version, which is the sequence number of the write that set it.
     pub version: Sequence,
-    /// When the key expires, as a time of the store's own clock. It differs from the time of day if
-    /// the wall clock was changed.
+    /// The key's expiry time on the store's own clock, which differs from wall-clock time if the
+    /// system clock has been adjusted.
     pub expires_at: Option<UnixMillis>,
 }
 
@@ -46,7 +50,7 @@ impl<'a> EntryRef<'a> {
         EntryRef { keyspace, key, value, tag, version, expires_at }
     }
 
-    /// Length of its record in the log in bytes.
+    /// Returns the size of the entry's log record in bytes.
     pub fn stored_bytes(&self) -> u64 {
         encoded_length(self.key.len(), self.value.len(), self.expires_at)
     }
@@ -57,8 +61,8 @@ impl Reader<'_> {
         Reader { keyspace, guard: pin(), moment: Cell::new(None) }
     }
 
-    /// Passes the entry of `key` to `take`. `None` if the key has no value. `take` may be called
-    /// twice; the last result is returned.
+    /// Calls `take` with the entry for `key`, or returns `None` if the key does not exist. `take`
+    /// may be called twice, in which case the last result is returned.
     #[inline]
     pub fn read<R>(
         &self,
@@ -80,7 +84,7 @@ impl Reader<'_> {
 
 #[cfg(feature = "server")]
 impl<'s> Reader<'s> {
-    /// Reads from another keyspace of the same store from now on.
+    /// Switches the reader to another keyspace of the same store.
     #[inline]
     pub fn select(&mut self, keyspace: &'s Keyspace) {
         debug_assert!(Arc::ptr_eq(&self.keyspace.open, &keyspace.open), "both are of one store");
@@ -93,9 +97,9 @@ impl Reader<'_> {
     /// Maximum number of keys that [`prefetch`](Reader::prefetch) handles.
     pub const MAX_PREFETCH: usize = 16;
 
-    /// As [`read`](Reader::read), but `take` may get only a part of the value. It also gets
-    /// the length of the whole value. A long value is checked once, and not read again while the store
-    /// remembers that.
+    /// Reads a key like [`read`](Reader::read), but may pass only part of the value to `take`,
+    /// along with the value's full length. A long value's checksum is verified once, and the value
+    /// is not read in full again while the store remembers that result.
     pub fn read_part<R>(
         &self,
         key: &[u8],
@@ -115,7 +119,8 @@ impl Reader<'_> {
         Ok(taken.filter(|_| exists))
     }
 
-    /// As [`read`](Reader::read), but also finds an entry that has expired and was not removed yet.
+    /// Reads a key like [`read`](Reader::read), but also finds an entry that has expired and has
+    /// not been removed yet.
     pub fn read_expired<R>(
         &self,
         key: &[u8],
@@ -126,36 +131,37 @@ impl Reader<'_> {
         keyspace.contents().read_at(&keyspace.state, key, || UnixMillis(0), take)
     }
 
-    /// The time that this reader uses for expiry.
+    /// Returns the timestamp at which this reader evaluates expiry.
     pub fn now(&self) -> UnixMillis {
         self.moment().now
     }
 
-    /// The start of lifetimes that begin now. Equal to [`now`](Reader::now), or later if that clock
-    /// is stopped.
+    /// Returns the timestamp from which a new time to live is measured. It equals
+    /// [`now`](Reader::now), or is later if the expiry clock is stopped.
     pub fn beginning(&self) -> UnixMillis {
         self.moment().beginning
     }
 
-    /// Runs `work` without blocking the reclamation of memory. Needed for work that waits for
-    /// readers to leave, such as a write to a full disk.
+    /// Runs `work` with the reader temporarily unpinned, so that memory can be reclaimed. This is
+    /// required for work that waits for readers to finish, such as a write to a full disk.
     pub fn interrupted<R>(&mut self, work: impl FnOnce() -> R) -> R {
         self.guard.unpinned(work)
     }
 
-    /// Uses the current time from the next read on.
+    /// Discards the cached timestamp, so that the next read uses the current time.
     pub fn refresh_time(&self) {
         self.moment.set(None);
     }
 
-    /// Adds the records of `key` to the [`Misses`](crate::Misses) of this thread, unless they are in
-    /// memory. May cost a system call.
+    /// Adds the records for `key` to this thread's [`Misses`](crate::Misses) if they are not in
+    /// memory. The check may require a system call.
     pub fn request(&self, key: &[u8]) {
         self.keyspace.contents().request(&self.keyspace.state, key, &self.guard);
     }
 
-    /// Whether a plain set of `key` would now have to wait for the device. It need not if the old
-    /// record is in memory, or if it can be read later. Notes no miss.
+    /// Returns whether an unconditional set of `key` would have to wait for the disk. It would not
+    /// if the old record is in memory or reading it can be deferred. Does not register a cache
+    /// miss.
     pub fn set_needs_disk(&self, key: &[u8]) -> bool {
         let contents = self.keyspace.contents();
         let replicas = &self.keyspace.core().replicas;
@@ -164,7 +170,8 @@ impl Reader<'_> {
             && super::previous::is_cold(contents, &self.guard, wanted)
     }
 
-    /// Whether the record of `key` has at most `bytes`, and contains its value. Reads only its start.
+    /// Returns whether the record for `key` holds its own value and is at most `bytes` long. Reads
+    /// only the start of the record.
     pub fn is_short(&self, key: &[u8], bytes: u64) -> bool {
         let contents = self.keyspace.contents();
         let mut is_short = false;

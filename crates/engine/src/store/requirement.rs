@@ -1,5 +1,5 @@
-//! Conditions of a batch. They are checked on the newest state, together with the write: see
-//! [`newest`](super::newest).
+//! The preconditions of a batch. They are checked against the latest state, atomically with the
+//! write; see [`newest`](super::newest).
 
 use std::sync::MutexGuard;
 
@@ -17,7 +17,7 @@ use crate::store::write::BatchWriter;
 /// A condition on one key.
 #[derive(Clone, Debug)]
 pub struct Requirement {
-    /// `None`: the keyspace through which the batch is written.
+    /// The key's keyspace, or `None` for the keyspace that the batch is written through.
     keyspace: Option<KeyspaceNumber>,
     key: Box<[u8]>,
     expected: OwnedExpected,
@@ -31,7 +31,7 @@ pub struct Requirements<'a> {
     pub all: &'a [Requirement],
 }
 
-/// As [`Expected`], but owns the value.
+/// An owned version of [`Expected`].
 #[derive(Clone, Debug)]
 enum OwnedExpected {
     Absent,
@@ -66,15 +66,15 @@ impl Requirement {
 }
 
 impl Requirements<'_> {
-    /// The key of condition `number`.
+    /// Returns the keyspace and key of the condition at index `number`.
     fn key(&self, number: usize) -> (KeyspaceNumber, &[u8]) {
         let Requirement { keyspace, key, .. } = &self.all[number];
         (keyspace.unwrap_or(self.home), key)
     }
 }
 
-/// The last comparison for each condition of a batch, by the number of the condition. Those at the
-/// end may be missing.
+/// The cached value comparison for each condition of a batch, by condition index. The list grows on
+/// demand.
 #[derive(Debug, Default)]
 struct Comparisons(Vec<Comparison>);
 
@@ -91,27 +91,27 @@ impl Comparisons {
     }
 }
 
-/// Why a batch cannot be written yet, or at all.
+/// The reason why a batch's conditions do not currently allow it to be written.
 enum Obstacle {
-    /// Condition `number` does not hold, because the key has this value.
+    /// The condition at index `number` does not hold. `current` is the key's actual value.
     Unmet { number: usize, current: Option<Current> },
-    /// The values for these conditions must be compared first.
+    /// These conditions involve long values, which must first be compared outside the lock.
     Unknown { numbers: Vec<usize> },
 }
 
 /// The result of checking the conditions of a batch. It is valid as long as the appender is locked.
 pub struct Checked<'a> {
     pub appender: MutexGuard<'a, Appender>,
-    /// The result of a batch that writes nothing. `None` if the batch must be written.
+    /// The result to return without writing anything, or `None` if the batch should be written.
     pub answer: Option<Result<Sequence>>,
-    /// Whether the answer is based on writes that are not durable yet. Then the caller returns it
-    /// after they are.
+    /// Whether `answer` depends on writes that are not durable yet. If so, the caller must wait for
+    /// them before returning it.
     may_be_lost: bool,
 }
 
 impl Newest<'_> {
-    /// The first condition that does not hold. If values for earlier ones must be compared first,
-    /// returns these instead.
+    /// Returns the first condition that does not hold. If any earlier conditions still need a value
+    /// comparison, returns those instead.
     fn first_obstacle(
         &self,
         requirements: Requirements<'_>,
@@ -135,10 +135,11 @@ impl Newest<'_> {
 }
 
 impl BatchWriter {
-    /// Writes a batch if all conditions hold.
+    /// Writes a batch if all of its conditions hold.
     ///
     /// # Errors
-    /// [`Error::Mismatch`]; see [`Keyspace::write`](crate::Keyspace::write).
+    /// Returns [`Error::Mismatch`] if a condition does not hold, and can otherwise fail like
+    /// [`Keyspace::write`](crate::Keyspace::write).
     pub fn write_if_met(
         &self,
         requirements: Requirements<'_>,
@@ -173,12 +174,12 @@ impl BatchWriter {
         answer
     }
 
-    /// Locks the appender and checks the conditions of a batch. Long values are read without the
-    /// lock.
+    /// Locks the appender and checks a batch's conditions. The lock is released while long values
+    /// are read.
     ///
     /// # Errors
-    /// [`Error::Mismatch`] if that can be returned at once; [`Error::Closed`], [`Error::Corrupt`],
-    /// [`Error::Io`].
+    /// Returns [`Error::Mismatch`] if a condition fails without depending on in-flight writes.
+    /// Reading the keys can fail with [`Error::Closed`], [`Error::Corrupt`] or [`Error::Io`].
     pub fn check_requirements(
         &self,
         requirements: Requirements<'_>,
@@ -190,7 +191,7 @@ impl BatchWriter {
         let mut comparisons = Comparisons::default();
         loop {
             let appender = self.log_end.lock();
-            // Checked under the lock, as nothing is committed after the store was closed.
+            // Check under the appender lock, because nothing is committed once the store is closed.
             self.contents.check_open()?;
             let newest = Newest::new(&self.contents, &appender);
             let find = || newest.first_obstacle(requirements, &comparisons);
@@ -208,8 +209,8 @@ impl BatchWriter {
                     self.mismatch(requirements.key(number), current)?
                 }
                 Obstacle::Unknown { numbers } => {
-                    // Compares all of them before the next round, because each round searches for
-                    // all keys while the lock is held.
+                    // Compare all long values before retrying, because every retry looks up all
+                    // keys with the lock held.
                     for number in numbers {
                         let expected = requirements.all[number].expected();
                         comparisons.get_mut(number).compare(
@@ -233,8 +234,8 @@ impl BatchWriter {
         }
     }
 
-    /// The error for a condition that does not hold, with the current entry of its key. `None` if
-    /// the key has changed since.
+    /// Builds the error for a failed condition, including the key's current entry. Returns `None`
+    /// if the key has changed since the condition was checked.
     fn mismatch(
         &self,
         (keyspace, key): (KeyspaceNumber, &[u8]),

@@ -1,14 +1,15 @@
-//! Scans all keys in many short calls. The only state between calls is a position.
+//! A cursor-based scan over all keys of a hashed keyspace. The only state between calls is a
+//! position in hash order.
 //!
 //! ```text
 //!  position = table (12 bits) and tag (24 bits): the next place in the order of the keys' hashes
 //! ```
 //!
-//! A key never changes its table or tag. So a key that exists from the first call to the last is
-//! returned at least once. Keys with the same table and tag are returned in the same call.
+//! A key's table and tag never change, so a key that exists for the whole scan is returned at least
+//! once. Keys with the same table and tag are always returned by the same call.
 //!
-//! In this order, the records are at random places in the log. If they are not in memory, a call
-//! starts reading all of them before it returns the first.
+//! Hash order visits the log at random. If the records are not in memory, a call therefore starts
+//! read-ahead for all of them before it returns the first.
 
 use crate::error::{Error, Result};
 use crate::ids::{Location, UnixMillis, ValueTag};
@@ -22,27 +23,27 @@ use crate::store::Keyspace;
 use crate::store::reader::EntryRef;
 
 const TAG_BITS: u32 = 24;
-/// Maximum number of entries read at once. Memory retired by other threads is freed only in
-/// between.
+/// Maximum number of entries read under one epoch guard. Memory retired by other threads can be
+/// freed only between guards.
 const MAX_AT_ONCE: usize = 4096;
 
-/// The position of a scan. Fits in 36 bits, and starts at 0.
+/// The cursor of a key scan. It starts at 0 and fits in 36 bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScanPosition(u64);
 
 impl ScanPosition {
-    /// Before all keys.
+    /// The position before all keys, at which a scan starts.
     pub const START: ScanPosition = ScanPosition(0);
 
-    /// Before the last possible key.
+    /// The highest valid position, just before the last possible key.
     pub const LAST: ScanPosition = ScanPosition(((TableNumber::COUNT as u64) << TAG_BITS) - 1);
 
-    /// The position with this number. `None` if it is out of range.
+    /// Converts an integer to a position. Returns `None` if it is out of range.
     pub fn from_number(number: u64) -> Option<ScanPosition> {
         (number < (TableNumber::COUNT as u64) << TAG_BITS).then_some(ScanPosition(number))
     }
 
-    /// The number of the position.
+    /// Returns the position as an integer.
     pub fn number(self) -> u64 {
         self.0
     }
@@ -63,7 +64,7 @@ impl ScanPosition {
 /// The result of a call of [`Keyspace::scan`].
 #[derive(Debug)]
 pub struct Scanned {
-    /// The next position. `None` at the end.
+    /// The position at which to resume, or `None` if the scan is complete.
     pub next: Option<ScanPosition>,
     /// The error of the first record that could not be read.
     pub corruption: Option<Error>,
@@ -71,12 +72,15 @@ pub struct Scanned {
 
 #[cfg(feature = "server")]
 impl Keyspace {
-    /// Reads about `count` keys from `position` on, but at least one, and passes them to `show`.
-    /// Expired keys are skipped, so a call may show none although more follow. Corruption hides
-    /// only the affected keys.
+    /// Reads roughly `count` keys, and at least one, starting at `position`, and passes them to
+    /// `show`.
+    ///
+    /// Expired keys are skipped, so a call may report no keys even though the scan is not complete.
+    /// Corruption causes only the affected keys to be skipped.
     ///
     /// # Errors
-    /// [`Error::Closed`], and [`Error::WrongKind`] if the keyspace is ordered: it has ranges.
+    /// Returns [`Error::Closed`] if the store is closed, or [`Error::WrongKind`] for an ordered
+    /// keyspace, which should use ranges instead.
     pub fn scan(
         &self,
         position: ScanPosition,
@@ -106,11 +110,12 @@ impl Keyspace {
         Ok(Scanned { next, corruption })
     }
 
-    /// As [`scan`](Keyspace::scan), but shows only the keys that expire, with their deadlines.
-    /// Skips files without any. Returns where to go on; `None` at the end.
+    /// Scans like [`scan`](Keyspace::scan), but reports only keys that have an expiry time, and
+    /// skips segments without any. Returns the position at which to resume, or `None` at the end.
     ///
     /// # Errors
-    /// [`Error::Closed`], and [`Error::WrongKind`] if the keyspace is ordered: it has ranges.
+    /// Returns [`Error::Closed`] if the store is closed, or [`Error::WrongKind`] for an ordered
+    /// keyspace, which should use ranges instead.
     pub fn scan_deadlines(
         &self,
         position: ScanPosition,
@@ -126,7 +131,7 @@ impl Keyspace {
         contents.announce(&self.state, &places, &guard);
         for location in places {
             let segment = contents.segment(location, &guard);
-            // A corrupt record is an error for the readers of its key.
+            // Skip a corrupt record here. The error is reported when its key is read.
             let _ = segment.record(&guard, location.offset(), |_, record| {
                 if let Some(deadline) = record.expires_at
                     && !contents.is_expired(record.expires_at)
@@ -138,11 +143,12 @@ impl Keyspace {
         Ok(next)
     }
 
-    /// As [`scan`](Keyspace::scan), but reads only the values that expire, and those whose tag
-    /// `accept` accepts. Of the others, it reads the headers. Returns where to go on; `None` at the end.
+    /// Scans like [`scan`](Keyspace::scan), but reports only entries that have an expiry time or
+    /// whose tag satisfies `accept`. Only the headers of other records are read. Returns the
+    /// position at which to resume, or `None` at the end.
     ///
     /// # Errors
-    /// As [`scan_deadlines`](Keyspace::scan_deadlines).
+    /// Returns the same errors as [`scan_deadlines`](Keyspace::scan_deadlines).
     pub fn scan_expiring_or(
         &self,
         position: ScanPosition,
@@ -159,14 +165,14 @@ impl Keyspace {
         for location in places {
             let header = contents.segment(location, &guard).header(&guard, location.offset());
             if header.is_ok_and(|header| header.expires() || accept(header.tag())) {
-                // A corrupt record is an error for the readers of its key.
+                // Skip a corrupt record here. The error is reported when its key is read.
                 let _ = self.show_live(location, &guard, &mut show);
             }
         }
         Ok(next)
     }
 
-    /// Shows the entry at `location`, unless it has expired.
+    /// Calls `show` with the entry at `location`, unless it has expired.
     fn show_live(
         &self,
         location: Location,
@@ -178,7 +184,7 @@ impl Keyspace {
         contents.read_if(guard, location, is_live, |record| show(EntryRef::of(record))).map(drop)
     }
 
-    /// As [`locations_from`], without stale records.
+    /// Collects the next record locations with [`locations_from`], and filters out stale ones.
     fn locations_from(
         &self,
         position: ScanPosition,
@@ -195,7 +201,7 @@ impl Keyspace {
         Ok((places, Scanned { next, corruption: errors.into_iter().next() }))
     }
 
-    /// The index of a hashed keyspace.
+    /// Returns the keyspace's hash index, or an error if the keyspace is ordered.
     fn hashed_index(&self) -> Result<&Index> {
         match &self.state.index {
             KeyIndex::Hashed(index) => Ok(index),
@@ -203,8 +209,9 @@ impl Keyspace {
         }
     }
 
-    /// A random key. All keys have the same chance, except for the rare ones whose entries are
-    /// displaced. `None` if the store is empty. `random` returns random numbers.
+    /// Returns a random key, using `random` as the source of randomness, or `None` if the keyspace
+    /// is empty. All keys are equally likely, except for the rare ones whose index entries were
+    /// displaced by a colliding write.
     pub fn random_key(&self, mut random: impl FnMut() -> u64) -> Result<Option<Vec<u8>>> {
         const TRIES: usize = 100;
         for _ in 0..TRIES {
@@ -232,9 +239,9 @@ impl Keyspace {
     }
 }
 
-/// The locations of the next `count` entries from `position` on, together with all others that have
-/// the tag of the last one. Also returns the next position, or `None` at the end. Adds the
-/// displaced ones among them to `displaced`.
+/// Returns the locations of the next `count` entries starting at `position`, plus any that share
+/// the last entry's tag, and the position at which to resume (`None` at the end). Displaced entries
+/// in that range are also added to `displaced`.
 fn locations_from(
     index: &Index,
     position: ScanPosition,
@@ -266,8 +273,8 @@ fn locations_from(
     (found, next)
 }
 
-/// The number of the first `count` entries, including others with the tag of the last one.
-/// `entries` is sorted by tag.
+/// Rounds `count` up so that it does not split a group of entries with the same tag. `entries` must
+/// be sorted by tag.
 fn whole_tags(entries: &[Entry], count: usize) -> usize {
     debug_assert!(entries.is_sorted_by_key(|entry| entry.tag()));
     let last = entries.get(count - 1).map(|last| last.tag());
@@ -384,7 +391,8 @@ mod tests {
             batch.set_expiring(format!("key {number}"), [0_u8; 900], deadline);
             store.write_unsynced(&batch).unwrap();
         }
-        // In later calls, some records are in memory, because others were on the same pages.
+        // Later calls find some records already in memory, because they share pages with records
+        // read earlier.
         disk.evict_pages();
         assert_eq!(all(&store, 10).len(), 1000);
         assert_eq!(disk.cold_reads(), 0);

@@ -1,5 +1,5 @@
-//! Scrubbing: reads all records in the background to find corruption while there is still an intact
-//! copy to repair it from.
+//! Scrubbing reads all records in the background, to find corruption while an intact copy still
+//! exists to repair it from.
 //!
 //! ```text
 //!  [██████][██░░██][███│  ]     all records that existed when the scrub began
@@ -7,9 +7,9 @@
 //!            └ whose record? its key is valid if the index has that hash here
 //! ```
 //!
-//! A record whose key can still be read is replaced by writing the key again. If the key cannot be
-//! read, the record might belong to many keys, and blocks all of them. Then it must be identified
-//! first (`corrupt_keys.rs`).
+//! A corrupt record whose key is still readable can be replaced by writing the key again. If the
+//! key is unreadable, the record could belong to many keys and blocks all of them, so its key must
+//! first be identified (see `corrupt_keys.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -25,43 +25,43 @@ use crate::record::{self, Header};
 use crate::store::contents::Contents;
 use crate::store::shard_scan::ScanStatus;
 
-/// The position of a scrub. Created by [`KvStore::begin_scrub`](crate::KvStore::begin_scrub).
+/// The progress of a scrub, created by [`KvStore::begin_scrub`](crate::KvStore::begin_scrub).
 #[derive(Clone, Debug)]
 pub struct Scrub {
     /// The range of each segment that is still to be read.
     left: BTreeMap<SegmentId, (u64, u64)>,
 }
 
-/// A corrupt place in the log.
+/// Corruption that a scrub found in the log.
 #[derive(Clone, Debug)]
 pub struct CorruptPlace {
-    /// Where it is and what is wrong: an [`Error::Corrupt`].
+    /// An [`Error::Corrupt`] that gives the position and nature of the damage.
     pub error: Error,
-    /// The content that is corrupt.
+    /// The data that the corruption affects.
     pub content: CorruptContent,
 }
 
-/// What a corrupt place contains.
+/// The kind of data stored at a corrupt position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CorruptContent {
-    /// The record of this key. Writing the key replaces it.
+    /// The record of this key in the default keyspace. Writing the key replaces it.
     Key(Vec<u8>),
-    /// The same for a key outside of the default keyspace.
+    /// The record of this key in a keyspace other than the default. Writing the key replaces it.
     KeyIn(KeyspaceNumber, Vec<u8>),
     /// The record of a key that cannot be determined.
     UnknownKey,
-    /// Nothing that any key needs. [`KvStore::quarantine`](crate::KvStore::quarantine) makes the
-    /// next opening skip it.
+    /// Data that no key needs. [`KvStore::quarantine`](crate::KvStore::quarantine) makes recovery
+    /// skip it.
     Unused,
-    /// The header of a segment, which is needed to open the store, or a copy of its dictionary. It was
-    /// restored from known data.
+    /// A segment header, which is needed to open the store, or a copy of the segment's dictionary.
+    /// The scrub has already repaired it from data in memory.
     SegmentHeader,
 }
 
 /// Whether a corrupt record was repaired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Repaired {
-    /// It has its original content.
+    /// The record's original contents have been restored.
     Yes,
     /// The given value was not the original one, or the header of the record is corrupt as well.
     No,
@@ -77,7 +77,7 @@ impl CorruptContent {
 }
 
 impl Scrub {
-    /// Bytes that are still to be read.
+    /// Returns the number of bytes that remain to be verified.
     pub fn left(&self) -> u64 {
         self.left.values().map(|(from, to)| to - from).sum()
     }
@@ -89,7 +89,7 @@ impl Scrub {
         Ok(Scrub { left: left.filter(|(_, (from, to))| from < to).collect() })
     }
 
-    /// Checks about `bytes` of the log.
+    /// Verifies roughly `bytes` more of the log.
     pub(super) fn step(
         &mut self,
         contents: &Contents,
@@ -100,9 +100,9 @@ impl Scrub {
         let Some((id, (from, end))) = self.left.pop_first() else {
             return Ok(ScanStatus::Complete);
         };
-        // Prevents this range from being truncated meanwhile.
+        // Pinning prevents the segment from being truncated while it is read.
         let _guard = pin();
-        // If the segment was removed, its live records were checked and copied.
+        // Skip a removed segment, because compaction verified its live records when it copied them.
         if let Some(segment) = contents.segments.by_id(id) {
             let end = end.min(segment.end());
             let until = end.min(from + bytes.max(1));
@@ -116,7 +116,7 @@ impl Scrub {
     }
 }
 
-/// Restores the record at a corrupt place, if this is its original key and value.
+/// Repairs the corrupt record, provided that `key` and `value` are its original contents.
 pub(super) fn repair_record(
     contents: &Contents,
     corruption: &Error,
@@ -138,7 +138,7 @@ struct Scrubber<'a> {
 }
 
 impl Scrubber<'_> {
-    /// Checks a segment from `from` to the end of the record at `until`, or to `end`. Returns the
+    /// Verifies the records that start in `from..until`, without reading past `end`. Returns the
     /// offset reached.
     fn scrub(
         &self,
@@ -205,7 +205,8 @@ impl Scrubber<'_> {
             return Ok(Repaired::No);
         };
         let bytes = read(header.record_length())?;
-        // Another release of zstd may give other bytes. Then the checksum does not match.
+        // Recompress the value if necessary. A different zstd release may produce different bytes,
+        // in which case the checksum will not match.
         let dictionary = segment.dictionary.get().filter(|_| header.is_compressed());
         let mut encoder = dictionary.and_then(|dictionary| dictionary.encoder());
         let value = encoder.as_mut().and_then(|encoder| encoder.compress(value)).unwrap_or(value);
@@ -244,7 +245,7 @@ impl Scrubber<'_> {
         else {
             return Ok(None);
         };
-        // The intact copy is not written, so that a power failure cannot tear it.
+        // Rewrite only the damaged bytes, so that a power failure cannot tear the intact copy.
         self.rewrite(HEADER_LENGTH + first as u64, &right[first..=last])?;
         segment.resume_compaction();
         let detail = "a copy of the dictionary has changed";
@@ -262,14 +263,14 @@ impl Scrubber<'_> {
             file.write_at(offset, bytes).map_err(failed)?;
             return segment.sync(&self.contents.segments.fence);
         }
-        // A sealed segment is mapped read-only.
+        // A sealed segment is mapped read-only, so reopen its file for writing.
         let access = Access::ReadWrite { capacity: file.length() };
         let file = self.contents.segments.disk.open(path, access).map_err(failed)?;
         file.write_at(offset, bytes).and_then(|()| file.sync()).map_err(failed)
     }
 
-    /// The key of a corrupt record, if the index of its keyspace has a record with its hash at this
-    /// place.
+    /// Returns the key of a corrupt record, if the index confirms it by mapping that key to this
+    /// location.
     fn key_at(&self, offset: u64, guard: &Guard) -> Option<(KeyspaceNumber, Vec<u8>)> {
         let segment = self.segment;
         let file = segment.file();
@@ -345,7 +346,7 @@ mod tests {
     fn a_corrupt_record_is_repaired_if_its_value_is_known() {
         let disk = SimDisk::new();
         let store = open(&disk);
-        // In a segment that is sealed by now, and in the one that is written.
+        // Write enough keys to test corruption in both a sealed segment and the active one.
         for number in 0..400 {
             store.set(format!("key {number}"), format!("value <{number}>")).unwrap();
         }
@@ -362,7 +363,7 @@ mod tests {
             assert_eq!(store.get(key).unwrap().as_deref(), Some(value));
         }
         assert!(store.contents().segments.all().len() > 1);
-        // The next opening reads it from disk.
+        // The repair is durable, so it survives a crash.
         let disk = disk.crashed_image(CrashPlan::LoseUnsynced);
         assert_eq!(open(&disk).get("key 3").unwrap().as_deref(), Some(&b"value <3>"[..]));
     }
@@ -400,7 +401,7 @@ mod tests {
         assert_eq!(found[0].content, CorruptContent::UnknownKey);
         assert!(store.get("second").unwrap_err().is_corruption());
         assert!(store.hides_keys());
-        // The record may be that of another key, so a write must not replace it.
+        // The corrupt record could belong to a different key, so a write must not replace it.
         assert!(store.set("second", "again").unwrap_err().is_corruption());
         assert!(store.get("third").is_ok());
     }

@@ -1,5 +1,5 @@
-//! Scans the live records of some shards in the order of the log. The scan takes many short calls,
-//! while writes and compaction continue.
+//! Scans the live records of selected shards in log order. The scan proceeds in short steps,
+//! concurrently with writes and compaction.
 //!
 //! ```text
 //!  sealed     sealed     being written         written by compaction
@@ -9,14 +9,15 @@
 //!                           when the scan began
 //! ```
 //!
-//! The log is read sequentially and once. Records whose header has another shard are skipped
-//! without a lookup of their key. A scan of the index would instead read each record at a random
-//! place. A scan [within](ShardScan::within) some sections reads only the parts with their records.
+//! The log is read once, sequentially, whereas scanning the index would cause a random read for
+//! every record. Records whose header names another shard are skipped without an index lookup. A
+//! scan restricted to some sections with [`within`](ShardScan::within) reads only the parts of the
+//! log that contain their records.
 //!
-//! A record is shown if the index refers to it at that moment. If compaction moves records from a
-//! segment that was not read yet, they are found at their new place, as the scan ends only when all
-//! output segments were read. There, a record is also shown if the index is just about to be
-//! updated to it.
+//! A record is reported if the index points to it when the scan reaches it. Compaction may move
+//! records out of a segment before it is scanned, so the scan finishes only after it has also read
+//! all of compaction's output segments. In those segments, a copy is reported even if the index is
+//! only about to be updated to point to it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Range, RangeInclusive};
@@ -33,26 +34,28 @@ use crate::record::{Malformed, Record};
 use crate::store::contents::Contents;
 use crate::store::reader::EntryRef;
 
-/// A shorter part counts as this many bytes of a step, as it may need a page from the device.
+/// The minimum number of bytes charged to a step's budget for each range read, because even a short
+/// read may fetch a page from disk.
 const MIN_COST: u64 = 1 << 10;
-/// Parts that are closer than this are requested from the device together.
+/// Ranges that are fewer than this many bytes apart are combined into one read-ahead request.
 const PAGE: u64 = 4 << 10;
 
-/// The state of a scan. Created by [`KvStore::begin_shard_scan`](crate::KvStore::begin_shard_scan).
+/// The progress of a shard scan, created by
+/// [`KvStore::begin_shard_scan`](crate::KvStore::begin_shard_scan).
 #[derive(Clone, Debug)]
 pub struct ShardScan {
     shards: RangeInclusive<ShardId>,
     older_than: Sequence,
-    /// The end of the log segments when the scan began.
+    /// The end offset of each log segment at the time the scan began.
     written: BTreeMap<SegmentId, u64>,
-    /// The offset up to which each segment was read.
+    /// The offset up to which each segment has been read.
     visited: BTreeMap<SegmentId, u64>,
-    /// `None`: all sections.
+    /// The key sections to scan, or `None` for all of them.
     sections: Option<Vec<Range<u16>>>,
     current: Option<Remaining>,
 }
 
-/// What is left to read of a segment, up to `end`.
+/// The byte ranges of a segment that remain to be read, up to the offset `end`.
 #[derive(Clone, Debug)]
 struct Remaining {
     segment: SegmentId,
@@ -61,7 +64,7 @@ struct Remaining {
 }
 
 impl Remaining {
-    /// Drops everything before `offset`.
+    /// Marks everything before `offset` as read.
     fn advance(&mut self, offset: u64) {
         self.parts.drain(..self.parts.partition_point(|part| part.end <= offset));
         if let Some(first) = self.parts.front_mut() {
@@ -69,7 +72,7 @@ impl Remaining {
         }
     }
 
-    /// The next parts, of about `bytes` together.
+    /// Returns the next ranges to read, totalling roughly `bytes`.
     fn next(&self, mut bytes: u64) -> Vec<Range<u64>> {
         let parts = self.parts.iter().map_while(|part| {
             let length = part.end.min(self.end).saturating_sub(part.start).min(bytes);
@@ -83,9 +86,9 @@ impl Remaining {
 /// Whether a scan or scrub is complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScanStatus {
-    /// Call again to continue.
+    /// More data remains, so the caller should request another step.
     InProgress,
-    /// Everything was read.
+    /// All data has been read.
     Complete,
 }
 
@@ -97,8 +100,8 @@ impl ShardScan {
     ) -> Result<ShardScan> {
         contents.check_open()?;
         let mut written = contents.segments.all();
-        // Survivors may contain old records. All other records are at least as new as their
-        // segment.
+        // Skip log segments created after the cutoff. Unlike compaction output, they cannot contain
+        // records older than the segment itself.
         written.retain(|segment| segment.role == Role::Log && segment.born < older_than);
         let written = written.iter().map(|segment| (segment.id, segment.end())).collect();
         Ok(ShardScan {
@@ -111,13 +114,14 @@ impl ShardScan {
         })
     }
 
-    /// Skips most records of other sections without reading them.
+    /// Restricts the scan to the given key sections, so that most other records are skipped without
+    /// being read.
     #[must_use]
     pub fn within(self, sections: Vec<Range<u16>>) -> ShardScan {
         ShardScan { sections: Some(sections), ..self }
     }
 
-    /// Reads about `bytes` of the log.
+    /// Advances the scan by roughly `bytes` of the log.
     pub(super) fn step(
         &mut self,
         contents: &Contents,
@@ -126,7 +130,7 @@ impl ShardScan {
         mut show: impl FnMut(EntryRef<'_>),
     ) -> Result<ScanStatus> {
         contents.check_open()?;
-        // Keeps the locations of live records valid until the end of the call.
+        // Pinning keeps the locations of live records valid until the end of the call.
         let guard = pin();
         let Some((segment, from, end)) = self.next_part(contents) else {
             return Ok(ScanStatus::Complete);
@@ -149,7 +153,7 @@ impl ShardScan {
         remaining.advance(from);
         let part = Part { contents, segment: &segment, scan: self, wanted: &wanted, guard: &guard };
         let reached = match part.visit(&remaining.next(bytes), remaining.end, &mut show) {
-            // The segment was removed meanwhile, after its live records were moved.
+            // Compaction removed the segment concurrently, after moving its live records elsewhere.
             Err(Error::Io { .. }) if segments.by_id(segment.id).is_none() => end,
             reached => reached?,
         };
@@ -160,12 +164,12 @@ impl ShardScan {
         Ok(ScanStatus::InProgress)
     }
 
-    /// The next segment to read, with the start and end of the range.
+    /// Returns the next segment with unread data, and the start and end offsets of that data.
     fn next_part(&self, contents: &Contents) -> Option<(Arc<Segment>, u64, u64)> {
         contents.segments.all().into_iter().find_map(|segment| {
             let end = match segment.role {
                 Role::Survivors => segment.end(),
-                // Compaction may have truncated it.
+                // Compaction may have truncated the segment since the scan began.
                 Role::Log => segment.end().min(*self.written.get(&segment.id)?),
             };
             let from = self.visited.get(&segment.id).copied().unwrap_or(HEADER_LENGTH);
@@ -173,7 +177,7 @@ impl ShardScan {
         })
     }
 
-    /// Whether the record belongs to this scan, going by its header.
+    /// Returns whether the record's kind, shard and sequence number match this scan.
     fn wants(&self, record: &Record<'_>) -> bool {
         record.kind.gives_value()
             && (self.shards.contains(&record.shard) || record.shard == ShardId(0))
@@ -181,7 +185,7 @@ impl ShardScan {
     }
 }
 
-/// A segment that is being read.
+/// The context for scanning one segment.
 struct Part<'a> {
     contents: &'a Contents,
     segment: &'a Segment,
@@ -191,8 +195,8 @@ struct Part<'a> {
 }
 
 impl Part<'_> {
-    /// Shows the live records that start in `parts`, which are before `end`. Returns the offset
-    /// reached.
+    /// Reports the live records that start within `parts`, without reading past `end`. Returns the
+    /// offset reached.
     fn visit(
         &self,
         parts: &[Range<u64>],
@@ -222,7 +226,7 @@ impl Part<'_> {
         Ok(scanner.offset())
     }
 
-    /// Shows a record if it is live.
+    /// Calls `show` with the record if it is live.
     fn meet(
         &self,
         offset: u64,
@@ -237,20 +241,22 @@ impl Part<'_> {
         let Some(keyspace) = self.contents.keyspaces.get(record.keyspace, self.guard) else {
             return Ok(());
         };
-        // Before the search: compaction advances `applied` after it has updated the index.
+        // Read `applied` before the index lookup, because compaction advances it only after
+        // updating the index.
         let is_new_copy = self.segment.role == Role::Survivors && offset >= self.segment.applied();
         if keyspace.index.contains(self.guard, hash, record.key, location) {
             let mut show = |record: &Record<'_>| show(EntryRef::of(record));
             return match self.contents.with_value(self.guard, record, &mut show) {
-                // Compaction has just moved the value. It is shown at its new place.
+                // Compaction has just moved the value, so it will be reported at its new location.
                 Err(error) if error.is_gone() => Ok(()),
                 shown => shown.map(drop),
             };
         }
-        // After a snapshot nearly all old records are dead, and a read for each would take minutes.
+        // Do the extra read only for fresh copies. After a snapshot is installed, nearly all old
+        // records are stale, and a read for each would take minutes.
         if is_new_copy {
-            // If the index has the original of this copy, compaction is about to update it. Errors
-            // are ignored, because they are reported at the other place.
+            // If the index still points to the original of this copy, compaction is about to update
+            // it. Read errors are ignored because they are reported at the other record's location.
             let _ = self.contents.read(keyspace, record.key, |current| {
                 if current.sequence == record.sequence {
                     show(EntryRef::of(current));
@@ -260,7 +266,7 @@ impl Part<'_> {
         Ok(())
     }
 
-    /// Skips corrupt data if no key needs it.
+    /// Skips corrupt data, or fails if it contains a live record.
     fn pass(&self, scanner: &mut Scanner<'_>, why: Malformed) -> Result<()> {
         let from = scanner.offset();
         let to = scanner.next_valid()?;

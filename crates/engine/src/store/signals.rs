@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
-/// What other threads ask of the background threads.
+/// The wakeup and shutdown signals for a store's background threads.
 #[derive(Debug, Default)]
 pub struct Signals {
     stopping: AtomicBool,
@@ -37,38 +37,38 @@ impl Waker {
 }
 
 impl Signals {
-    /// Makes the commit thread commit the pending batches.
+    /// Wakes the commit thread and asks it to commit the pending batches.
     pub fn wake_committer(&self) {
         self.wants_commit.store(true, Ordering::Release);
         self.commit.wake();
     }
 
-    /// Whether the commit thread was asked to commit since the last call.
+    /// Returns whether a commit has been requested since the last call, and clears the request.
     pub fn take_commit_request(&self) -> bool {
         self.wants_commit.swap(false, Ordering::AcqRel)
     }
 
-    /// Lets the commit thread sleep until it is woken, at most for `longest`.
+    /// Blocks the commit thread until it is woken or `longest` has elapsed.
     pub fn wait_for_commit(&self, longest: Duration) {
         self.commit.wait(longest);
     }
 
-    /// The same for the maintenance thread.
+    /// Blocks the maintenance thread until it is woken or `longest` has elapsed.
     pub fn wait_for_maintenance(&self, longest: Duration) {
         self.maintenance.wait(longest);
     }
 
-    /// Makes the maintenance thread begin its next round at once.
+    /// Wakes the maintenance thread so that it starts its next round immediately.
     pub fn wake_maintenance(&self) {
         self.maintenance.wake();
     }
 
-    /// Whether the store is being closed.
+    /// Returns whether the background threads have been asked to stop because the store is closing.
     pub fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Acquire)
     }
 
-    /// Makes both threads end.
+    /// Asks both background threads to exit.
     pub fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
         self.commit.wake();

@@ -6,53 +6,56 @@ use std::time::Duration;
 use crate::log::record_cache::RecordCache;
 use crate::store::core::Core;
 
-/// Statistics at one moment. In bytes, unless stated otherwise.
+/// A point-in-time summary of a store's statistics. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 #[cfg_attr(not(feature = "server"), non_exhaustive)]
 pub struct Stats {
-    /// Number of keys in all keyspaces, including expired ones that were not yet removed. If the
-    /// log exceeds the memory budget, this and the stale bytes may be too low for a while.
+    /// Number of keys in all keyspaces, including expired keys that have not been removed yet. If
+    /// the log exceeds the memory budget, this count and `stale_bytes` may temporarily be too low.
     pub keys: u64,
-    /// Current records.
+    /// Total size of the live records in bytes.
     pub live_bytes: u64,
-    /// Records that are no longer current, including tombstones. After an unclean stop, records
-    /// that were replaced while the last checkpoint was written may be missing.
+    /// Total size of the stale records in bytes, including tombstones. After an unclean shutdown,
+    /// this may omit records that were replaced while the last checkpoint was being written.
     pub stale_bytes: u64,
-    /// All records.
+    /// Total size of all records in the log, live and stale, in bytes.
     pub log_bytes: u64,
-    /// The records of the segments with compressed values. Part of `log_bytes`.
+    /// The portion of `log_bytes` that is in segments with compressed values.
     pub compressed_bytes: u64,
-    /// Number of segments.
+    /// Number of segment files in the log.
     pub segments: u64,
     /// Number of segments that compaction ignores because they are corrupt or unreadable.
     pub quarantined_segments: u64,
-    /// Memory of the indexes.
+    /// Memory used by the indexes in bytes.
     pub index_bytes: u64,
-    /// Keys and values written by callers since the store was opened.
+    /// Bytes of keys and values that callers have written since the store was opened.
     pub user_bytes_written: u64,
-    /// Records appended by writes since the store was opened, without the copies of compaction.
+    /// Bytes of records appended by writes since the store was opened, excluding copies made by
+    /// compaction.
     pub bytes_appended: u64,
-    /// Records and checkpoints written since the store was opened.
+    /// Total bytes of records and checkpoints written since the store was opened.
     pub bytes_written: u64,
-    /// Records copied since the store was opened, so that neighbours in ordered keyspaces are
-    /// neighbours on disk.
+    /// Bytes of records copied since the store was opened to defragment ordered keyspaces, so that
+    /// adjacent keys are adjacent on disk.
     pub gathered_bytes: u64,
     /// Stale bytes beyond the allowed amount, which compaction must still remove.
     pub compaction_debt: u64,
-    /// For how long writers were limited to the speed of compaction since the store was opened.
+    /// Total time for which writers have been throttled to the speed of compaction since the store
+    /// was opened.
     pub backpressure_time: Duration,
-    /// Number of records with an expiry time, including old and expired ones.
+    /// Number of records with an expiry time, including stale and expired ones.
     pub expiring_records: u64,
     /// Number of expired keys removed since the store was opened.
     pub expired_keys: u64,
-    /// See [`Options::memory_budget`](crate::Options::memory_budget).
+    /// The current memory budget in bytes; see
+    /// [`Options::memory_budget`](crate::Options::memory_budget).
     pub memory_budget: u64,
-    /// Memory of the record cache.
+    /// Memory used by the record cache in bytes.
     pub cache_bytes: u64,
     /// Number of records in the record cache.
     pub cached_records: u64,
-    /// Number of disk reads that fetched records since the store was opened. Adjacent records count as
-    /// one. Reads that wait for the page cache are not counted.
+    /// Number of disk reads issued to fetch records since the store was opened. Adjacent records
+    /// count as one read, and reads that block on the page cache are not counted.
     pub disk_reads: u64,
 }
 
@@ -91,18 +94,20 @@ impl Stats {
         }
     }
 
-    /// Bytes written to disk per byte written by callers. `None` if nothing was written.
+    /// Returns the number of bytes written to disk per byte written by callers, or `None` if
+    /// nothing has been written.
     pub fn write_amplification(&self) -> Option<f64> {
         let user = self.user_bytes_written;
         (user > 0).then(|| self.bytes_written as f64 / user as f64)
     }
 
-    /// Size of the log relative to its current records. `None` if there are none.
+    /// Returns the ratio of the log's size to the size of its live records, or `None` if there are
+    /// no live records.
     pub fn space_amplification(&self) -> Option<f64> {
         (self.live_bytes > 0).then(|| self.log_bytes as f64 / self.live_bytes as f64)
     }
 
-    /// Bytes of the index per key. `None` if there are no keys.
+    /// Returns the average index memory per key in bytes, or `None` if there are no keys.
     pub fn index_bytes_per_key(&self) -> Option<f64> {
         (self.keys > 0).then(|| self.index_bytes as f64 / self.keys as f64)
     }

@@ -1,4 +1,4 @@
-//! The future of a write that does not block the caller.
+//! The future returned by asynchronous writes.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -8,8 +8,8 @@ use std::task::{Context, Poll, Waker};
 use crate::error::Result;
 use crate::ids::Sequence;
 
-/// The result of [`Keyspace::write_async`](crate::Keyspace::write_async). It needs no particular
-/// runtime. The batch is written even if this is dropped.
+/// The future returned by [`Keyspace::write_async`](crate::Keyspace::write_async). It works with
+/// any async runtime. Dropping it does not cancel the write.
 #[derive(Debug)]
 #[must_use = "the batch may fail, and is durable only after this resolves"]
 pub struct PendingWrite {
@@ -27,7 +27,7 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 }
 
 impl PendingWrite {
-    /// A future, and the function that resolves it.
+    /// Creates a future and the callback that resolves it.
     pub(super) fn new() -> (PendingWrite, impl FnOnce(Result<Sequence>) + Send + 'static) {
         let state = Arc::<Mutex<State>>::default();
         let shared = Arc::clone(&state);

@@ -1,11 +1,12 @@
-//! Finds changes in a batch that later changes of the same key replace. Readers must not see them.
-//! Uses a small hash table, as most batches are small.
+//! Finds the changes in a batch that are overridden by later changes to the same key, and that
+//! readers must therefore never see. Most batches are small, so a simple hash table suffices.
 
 use crate::ids::KeyspaceNumber;
 use crate::index::{KeyHash, Tag};
 use crate::log::commit::Change;
 
-/// Whether each change is replaced by a later one of the same key. Empty for a single change.
+/// Returns, for each change, whether a later change to the same key overrides it. Returns an empty
+/// vector for fewer than two changes.
 pub fn superseded<'a>(changes: impl Iterator<Item = (&'a [u8], Change)> + Clone) -> Vec<bool> {
     if changes.clone().nth(1).is_none() {
         return Vec::new();
@@ -13,7 +14,8 @@ pub fn superseded<'a>(changes: impl Iterator<Item = (&'a [u8], Change)> + Clone)
     let key = |(key, change): (&'a [u8], Change)| (change.hash, change.keyspace, key);
     let keys: Vec<(KeyHash, KeyspaceNumber, &[u8])> = changes.map(key).collect();
     let mut superseded = vec![false; keys.len()];
-    // Indexes in `keys` plus one. At most half of the table is used.
+    // An open-addressing table that is at most half full. Each slot holds an index into `keys` plus
+    // one, or 0 if it is empty.
     let mut newest = vec![0; (keys.len() * 2).next_power_of_two()];
     for (place, key) in keys.iter().enumerate() {
         let mut slot = key.0.tag().bits() as usize % newest.len();
@@ -29,7 +31,8 @@ pub fn superseded<'a>(changes: impl Iterator<Item = (&'a [u8], Change)> + Clone)
     superseded
 }
 
-/// The tags that several keys of a batch have, sorted. Empty if no change is blind.
+/// Returns the sorted hash tags that are shared by several keys in a batch. The result is empty
+/// unless some change skips reading the record that it replaces.
 pub fn shared_tags(changes: impl Iterator<Item = Change> + Clone, superseded: &[bool]) -> Vec<Tag> {
     if !changes.clone().any(|change| change.is_blind) {
         return Vec::new();

@@ -1,6 +1,7 @@
-//! Makes the log durable: syncs its segments in order, and seals those that are full.
+//! Makes the log durable by syncing its segments in order, and seals segments that are full.
 //!
-//! Other threads append during a sync, because it holds the appender only to choose what to sync.
+//! Other threads can keep appending during a sync, because the appender is locked only while
+//! choosing what to sync.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,9 +20,9 @@ pub struct Syncer {
     options: Options,
     contents: Arc<Contents>,
     log_end: Arc<LogEnd>,
-    /// Held while the log is synced.
+    /// A mutex that serializes syncs of the log.
     syncing: Mutex<()>,
-    /// When the last sync at an interval began, in nanoseconds of the monotonic clock.
+    /// When the last periodic sync began, in nanoseconds on the monotonic clock.
     last_sync: AtomicU64,
 }
 
@@ -29,7 +30,7 @@ fn unknown(error: Error) -> Error {
     Error::OutcomeUnknown { cause: error.to_string() }
 }
 
-/// The segments to sync, in order, and their ends.
+/// Returns the segments to sync, in order, each with its current end offset.
 pub fn sync_targets(appender: &Appender) -> Vec<(Arc<Segment>, u64)> {
     let segments = appender.filled.iter().chain(appender.active());
     segments.map(|segment| (Arc::clone(segment), segment.end())).collect()
@@ -40,15 +41,16 @@ impl Syncer {
         Syncer { options, contents, log_end, syncing: Mutex::new(()), last_sync: AtomicU64::new(0) }
     }
 
-    /// Excludes other syncs. Must be called before the appender is locked.
+    /// Acquires the lock that serializes syncs. It must be taken before the appender lock.
     pub fn lock(&self) -> MutexGuard<'_, ()> {
         self.syncing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Syncs everything that was appended.
+    /// Syncs everything that has been appended.
     ///
     /// # Errors
-    /// [`Error::OutcomeUnknown`], which also raises the fence.
+    /// If the sync fails, returns [`Error::OutcomeUnknown`] and fences the store against further
+    /// writes.
     pub fn sync(&self) -> Result<()> {
         self.contents.segments.fence.check_syncs()?;
         let _syncing = self.lock();
@@ -56,11 +58,11 @@ impl Syncer {
         self.sync_targets(&targets)
     }
 
-    /// Syncs everything that was appended, and returns the appender, so that nothing is appended
-    /// meanwhile.
+    /// Syncs everything that has been appended and returns the locked appender, so that the log
+    /// stays fully synced until the guard is dropped.
     ///
     /// # Errors
-    /// As [`sync`](Syncer::sync), and [`Error::Closed`].
+    /// Fails like [`sync`](Syncer::sync), or with [`Error::Closed`] if the store is closed.
     pub fn sync_and_hold(&self) -> Result<MutexGuard<'_, Appender>> {
         self.contents.segments.fence.check()?;
         let _syncing = self.lock();
@@ -70,7 +72,8 @@ impl Syncer {
         Ok(appender)
     }
 
-    /// Syncs segments up to these offsets. The caller holds the [lock](Syncer::lock).
+    /// Syncs each segment up to the given offset. The caller must hold the sync
+    /// [lock](Syncer::lock).
     pub fn sync_targets(&self, targets: &[(Arc<Segment>, u64)]) -> Result<()> {
         debug_assert!(self.syncing.try_lock().is_err(), "the caller excludes other syncs");
         for (segment, end) in targets {
@@ -86,28 +89,30 @@ impl Syncer {
     /// Syncs and seals the segments that are full.
     ///
     /// # Errors
-    /// As [`sync`](Syncer::sync), and of the manifest.
+    /// Fails like [`sync`](Syncer::sync), or if the manifest cannot be written.
     pub fn seal_filled(&self) -> Result<()> {
         let filled = self.log_end.lock().filled.clone();
         if filled.is_empty() {
             return Ok(());
         }
         self.sync()?;
-        // Two threads may get here at once. Each segment is sealed by the thread that removes it
-        // from the list.
+        // Two threads can reach this point concurrently, so each segment is sealed by whichever
+        // thread removes it from the list.
         let mine: Vec<_> = {
             let mut appender = self.log_end.lock();
             let is_mine = |s: &mut Arc<Segment>| filled.iter().any(|f| f.id == s.id);
             let mine: Vec<_> = appender.filled.extract_if(.., is_mine).collect();
-            // Sealed in order, so that no manifest has a sealed segment after an open one.
+            // Mark the segments as sealed in order, so that no manifest lists a sealed segment
+            // after an open one.
             mine.iter().for_each(|segment| segment.set_sealed());
             mine
         };
         self.contents.segments.seal(&mine)
     }
 
-    /// Work after a write, if there are no background threads. Errors do not affect the write: they
-    /// raise the fence, which the next write reports.
+    /// Seals full segments and runs a due periodic sync, if there are no background threads to do
+    /// so. An error does not fail the preceding write; it fences the store, which the next write
+    /// reports.
     pub fn after_write(&self) {
         if self.options.maintenance == Maintenance::Background {
             return;
@@ -116,17 +121,17 @@ impl Syncer {
         self.sync_at_interval();
     }
 
-    /// Syncs if the options ask for that at intervals, and one has passed.
+    /// Syncs the log if periodic syncing is configured and the interval has elapsed.
     pub fn sync_at_interval(&self) {
         if let Durability::Interval(interval) = self.options.durability
             && self.interval_passed(interval, self.options.disk.monotonic())
         {
-            // A failure raises the fence, which the next write reports.
+            // A failed sync fences the store, so the next write reports the error.
             let _ = self.sync();
         }
     }
 
-    /// Whether `interval` has passed since this function last returned true.
+    /// Returns whether `interval` has elapsed since this function last returned `true`.
     fn interval_passed(&self, interval: Duration, now: Duration) -> bool {
         let now = now.as_nanos() as u64;
         let last = self.last_sync.load(Ordering::Relaxed);
@@ -138,13 +143,14 @@ impl Syncer {
                 .is_ok()
     }
 
-    /// Creates the next segment ahead of need and seals full ones.
+    /// Preallocates the next segment and seals full ones.
     pub fn upkeep(&self) {
         let wanted = self.log_end.lock().wants_next();
         if let Some(prepared) = wanted {
             let mut prepared = prepared.lock().unwrap_or_else(PoisonError::into_inner);
             if prepared.is_none() {
-                // If the disk is full, the writer that needs the segment gets the error.
+                // Ignore a full disk here. The writer that eventually needs the segment will get
+                // the error.
                 let born = self.contents.segments.next_sequence();
                 let created = self.contents.segments.create(
                     Role::Log,

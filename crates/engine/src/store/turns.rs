@@ -1,4 +1,7 @@
-//! Turns: writers wait while a transaction runs that has had several conflicts. So it does not starve.
+//! Prevents optimistic transactions from starving.
+//!
+//! A transaction that has conflicted several times gets a *turn*: a period of exclusive write
+//! access during which other writers wait.
 //!
 //! ```text
 //!  transaction   run ✗   run ✗   run ✗   ├── turn: run, append ──┤ sync
@@ -6,11 +9,11 @@
 //! ```
 //!
 //! # Invariants
-//! - Serializability does not depend on turns. A write that was admitted earlier may be appended
-//!   during one; the transaction then runs again in the same turn.
-//! - A writer waits for at most one turn, and holds no lock of the log meanwhile.
-//! - A thread that has waited for the time limit of a turn revokes it. So a transaction that waits
-//!   for a writer does not deadlock.
+//! - Serializability does not depend on turns. A write that was admitted earlier may still be
+//!   appended during a turn, in which case the transaction retries within the same turn.
+//! - A writer waits for at most one turn, and holds none of the log's locks while it waits.
+//! - A thread that has waited for a turn's whole time limit revokes it, so a transaction that is
+//!   itself waiting for a writer cannot deadlock.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -22,21 +25,25 @@ use std::time::Duration;
 use crate::disk::Disk;
 use crate::error::{Error, Result};
 
-/// Writers wait for a turn for this time, plus [`RUNS_IN_TURN`] times the longest run.
+/// The base time limit for exclusive write access. The actual limit adds [`RUNS_IN_TURN`] times the
+/// duration of the transaction's longest attempt.
 const SHORTEST_TURN: Duration = Duration::from_secs(1);
 const RUNS_IN_TURN: u32 = 3;
-/// If so many ever longer turns are revoked, the closure waits for the writer that is in its way.
+/// The number of times that exclusive write access may time out, with a growing limit, before the
+/// transaction fails. At that point its closure is assumed to be waiting for a conflicting writer.
 const MOST_REVOKED_TURNS: u32 = 3;
 
 thread_local! {
-    /// The stores for which this thread is in the closure of a transaction.
+    /// The stores for which this thread is currently running a transaction's closure.
     static ENTERED: RefCell<Vec<*const Turns>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Admits the writers of a store.
+/// Admission control for a store's writers, which holds them back while a transaction has exclusive
+/// write access.
 #[derive(Debug, Default)]
 pub struct Turns {
-    /// Set when the holder of a turn is awake, so that writers can pass between two turns.
+    /// Whether a turn is active. It is set only once the turn's holder has woken up, so that
+    /// writers can proceed between consecutive turns.
     is_taken: AtomicBool,
     queue: Mutex<Queue>,
     ended: Condvar,
@@ -44,23 +51,24 @@ pub struct Turns {
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// The number of the current turn, or of the next one.
+    /// The ticket number of the current turn, or of the next one if the queue is empty.
     first: u64,
-    /// The time limits of that turn and of those behind it.
+    /// The time limits of the current turn and of those queued after it.
     limits: VecDeque<Duration>,
 }
 
-/// Writers wait until this is dropped or revoked.
+/// Exclusive write access for one transaction. Other writers wait until it is dropped or revoked.
 pub struct Turn<'a> {
     turns: &'a Turns,
     number: u64,
 }
 
 impl Turns {
-    /// Called before each write. Waits for the end of the current turn.
+    /// Waits until the transaction that currently has exclusive write access, if any, releases it.
+    /// Called before every write.
     ///
     /// # Errors
-    /// [`Error::InTransaction`].
+    /// Returns [`Error::InTransaction`] if called from within a transaction on this store.
     pub fn admit(&self) -> Result<()> {
         self.check_outside_transaction()?;
         if self.is_taken.load(Ordering::Relaxed) {
@@ -72,12 +80,14 @@ impl Turns {
     pub fn check_outside_transaction(&self) -> Result<()> {
         match ENTERED.try_with(|entered| entered.borrow().contains(&ptr::from_ref(self))) {
             Ok(true) => Err(Error::InTransaction),
-            // The destructor of another thread-local value may write.
+            // `ENTERED` may already have been destroyed if another thread-local's destructor is
+            // writing.
             Ok(false) | Err(_) => Ok(()),
         }
     }
 
-    /// Runs the closure of a transaction. No write of this thread is admitted meanwhile.
+    /// Runs a transaction's closure, rejecting any direct writes that this thread makes to the
+    /// store during the call.
     pub fn refusing_writes<T>(&self, run: impl FnOnce() -> T) -> T {
         struct Entered;
         impl Drop for Entered {
@@ -90,7 +100,8 @@ impl Turns {
         run()
     }
 
-    /// Waits for all earlier turns, and begins one for a closure that has run for up to `longest`.
+    /// Queues for exclusive write access and waits until it is granted. The time limit is based on
+    /// `longest`, the duration of the closure's longest attempt.
     fn take(&self, longest: Duration) -> Turn<'_> {
         let mut queue = self.queue();
         let number = queue.first + queue.limits.len() as u64;
@@ -128,8 +139,8 @@ impl Turns {
     }
 }
 
-/// Runs the callback of another writer, to which a transaction of this thread does not apply. `run` must
-/// not panic.
+/// Runs another writer's callback as if this thread were not in any transaction. `run` must not
+/// panic.
 pub fn outside_transactions(run: impl FnOnce()) {
     let entered = ENTERED.try_with(RefCell::take).unwrap_or_default();
     run();
@@ -148,14 +159,16 @@ impl Drop for Turn<'_> {
     }
 }
 
-/// A closure that is repeated after conflicts. Its longest run sets the time limit of its turns.
+/// The retry state of a closure that may need exclusive write access. Its longest attempt
+/// determines the time limit of that access.
 pub struct Contender<'a> {
     turns: &'a Turns,
     clock: &'a dyn Disk,
-    /// The owner drops it while the appender is locked for its write.
+    /// The exclusive write access currently held, if any. The owner releases it once it has locked
+    /// the appender for its write.
     pub turn: Option<Turn<'a>>,
     revoked_turns: u32,
-    /// When the current run began, if it is timed.
+    /// The start time of the current attempt, if it is being timed.
     begun: Option<Duration>,
     longest: Duration,
 }
@@ -182,10 +195,10 @@ impl<'a> Contender<'a> {
         }
     }
 
-    /// Waits for a turn, unless it has one.
+    /// Acquires exclusive write access, unless it is already held.
     ///
     /// # Errors
-    /// [`Error::Conflict`] if too many turns were revoked.
+    /// Returns [`Error::Conflict`] if that access has been revoked too many times.
     pub fn keep_turn(&mut self) -> Result<()> {
         if self.turn.as_ref().is_some_and(|turn| !turn.is_revoked()) {
             return Ok(());

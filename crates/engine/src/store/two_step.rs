@@ -1,5 +1,5 @@
-//! The two steps of a write as separate calls. For callers that decide themselves when a batch
-//! takes effect, for example after a sync, or after a majority of a cluster has stored it.
+//! Exposes the two steps of a write, append and apply, as separate calls. This lets the caller
+//! decide when a batch takes effect, for example after a sync or after a quorum has stored it.
 //!
 //! ```text
 //!  append(a)   append(b)   sync()   apply(a)   apply(b)
@@ -10,8 +10,8 @@
 //! ```
 //!
 //! # Invariants
-//! - The caller must be the only writer. Any other write between an append and its apply would take
-//!   effect out of order.
+//! - The caller must be the only writer, because any other write between an append and its apply
+//!   would take effect out of order.
 
 use std::mem::ManuallyDrop;
 
@@ -23,22 +23,23 @@ use crate::store::batch::WriteBatch;
 use crate::store::deadline::HeldValues;
 use crate::store::write::BatchWriter;
 
-/// A batch that was appended to the log but not yet applied. If this is dropped, the batch takes
-/// effect when the store is reopened.
+/// A batch that has been appended to the log but not applied yet. If it is dropped without being
+/// applied, the batch still takes effect when the store is reopened.
 #[derive(Debug)]
 #[must_use = "an appended batch must be applied"]
 pub struct Appended {
     changes: Vec<Change>,
     last: Sequence,
-    /// How often segments had been removed before the keys were looked up.
+    /// The segment removal counter at the time the keys were looked up, used to detect stale
+    /// locations.
     retirements: u64,
-    /// Values that its records refer to. They stay held if the batch is never applied, because the
-    /// next opening applies it.
+    /// Holds on the existing values that the batch's records point to. They are deliberately leaked
+    /// if the batch is never applied, because recovery will apply it.
     values: ManuallyDrop<HeldValues>,
 }
 
 impl Appended {
-    /// The version of the batch's last operation.
+    /// Returns the version of the batch's last operation.
     pub fn version(&self) -> Sequence {
         self.last
     }
@@ -81,13 +82,14 @@ impl BatchWriter {
         let changes = &appended.changes;
         assert_eq!(changes.len(), batch.len(), "a batch is applied with its own append");
         let guard = pin();
-        // The thread was not pinned since the keys were looked up. The locations are valid only if
-        // no segment was removed meanwhile.
+        // The thread has not stayed pinned since the keys were looked up, so their old locations
+        // are valid only if no segment has been removed since then.
         let valid = self.contents.segments.retirements() == appended.retirements;
         let strip = |change: &Change| Change { old: change.old.filter(|_| valid), ..*change };
         let keys = batch.operations().map(|operation| operation.key);
         self.contents.apply(keys.zip(changes.iter().map(strip)), &guard)?;
-        // The lock ensures that a checkpoint sees the batch in all segments or in none.
+        // Holding the appender lock ensures that a checkpoint sees the batch in either all segments
+        // or none.
         let _appender = self.log_end.lock();
         if let Some(change) = changes.last() {
             let end = change.location.offset() + change.length;

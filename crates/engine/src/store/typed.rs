@@ -17,11 +17,12 @@ use crate::store::snapshot::Snapshot;
 use crate::store::transaction::Transaction;
 use crate::store::{Entry, Keyspace};
 
-/// A keyspace with keys of type `K` and values of type `V`. The store records the names of the
-/// types, and refuses to open the keyspace with others.
+/// A keyspace with keys of type `K` and values of type `V`. The store records the type names and
+/// refuses to open the keyspace with different types.
 ///
-/// For the other methods of a [`Keyspace`], use [`untyped`](TypedKeyspace::untyped). They need keys from
-/// [`ToKey::to_key`]: `"john".to_key()` has other bytes than `"john"`.
+/// Use [`untyped`](TypedKeyspace::untyped) to reach the other methods of [`Keyspace`]. Keys passed
+/// to those methods must be encoded with [`ToKey::to_key`], because `"john".to_key()` is not the
+/// same byte string as `"john"`.
 ///
 /// ```
 /// # use aryavarth::{Keyspace, KvStore, TypedKeyspace};
@@ -41,8 +42,8 @@ use crate::store::{Entry, Keyspace};
 /// ```
 ///
 /// # Errors
-/// Each method has the errors of its untyped form. Reads also return [`Error::WrongType`] for bytes
-/// that cannot be decoded.
+/// Each method can fail like its untyped counterpart. Reads also return [`Error::WrongType`] if the
+/// stored bytes cannot be decoded.
 pub struct TypedKeyspace<K, V> {
     keyspace: Keyspace,
     types: PhantomData<fn() -> (K, V)>,
@@ -62,21 +63,24 @@ impl<K, V> fmt::Debug for TypedKeyspace<K, V> {
 
 /// In all methods, the key can also be a borrowed form of `K`, such as `str` for [`String`].
 impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
-    /// Opens `keyspace` with these types. The first call [records](Keyspace::require_types) them.
+    /// Wraps `keyspace` with the types `K` and `V`, [recording](Keyspace::require_types) them on
+    /// first use.
     ///
     /// # Errors
-    /// [`Error::KeyspaceTypes`] if it has others, and as [`Keyspace::require_types`].
+    /// Returns [`Error::KeyspaceTypes`] if different types are already recorded, and can otherwise
+    /// fail like [`Keyspace::require_types`].
     pub fn new(keyspace: Keyspace) -> Result<TypedKeyspace<K, V>> {
         keyspace.require_types(KeyspaceTypes::new(&K::key_type(), &V::value_type())?)?;
         Ok(TypedKeyspace { keyspace, types: PhantomData })
     }
 
-    /// The keyspace, whose methods take and return bytes: see [`ToKey`] and [`StoredValue`].
+    /// Returns the underlying keyspace, whose methods work with raw bytes. See [`ToKey`] and
+    /// [`StoredValue`] for the encodings.
     pub fn untyped(&self) -> &Keyspace {
         &self.keyspace
     }
 
-    /// The value of `key`, or `None`.
+    /// Returns the value of `key`, or `None` if the key does not exist.
     pub fn get<Q: ToKey + ?Sized>(&self, key: &Q) -> Result<Option<V>>
     where
         K: Borrow<Q>,
@@ -85,7 +89,7 @@ impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
         typed_value(self.keyspace.get(&key)?, key)
     }
 
-    /// The value of `key` in a snapshot.
+    /// Returns the value that `key` has in `snapshot`.
     pub fn get_at<Q: ToKey + ?Sized>(&self, snapshot: &Snapshot, key: &Q) -> Result<Option<V>>
     where
         K: Borrow<Q>,
@@ -94,7 +98,7 @@ impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
         typed_value(snapshot.get(&self.keyspace, &key)?, key)
     }
 
-    /// The value of `key` in a transaction.
+    /// Returns the value of `key` as seen by the transaction `tx`.
     pub fn get_in<Q: ToKey + ?Sized>(&self, tx: &mut Transaction, key: &Q) -> Result<Option<V>>
     where
         K: Borrow<Q>,
@@ -103,7 +107,7 @@ impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
         typed_value(tx.get(&self.keyspace, &key)?, key)
     }
 
-    /// Whether `key` has a value.
+    /// Returns whether `key` exists.
     pub fn contains<Q: ToKey + ?Sized>(&self, key: &Q) -> Result<bool>
     where
         K: Borrow<Q>,
@@ -111,7 +115,7 @@ impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
         self.keyspace.contains(key.to_key())
     }
 
-    /// Sets the value of `key`. It does not expire.
+    /// Sets the value of `key`, with no expiry time.
     pub fn set<Q: ToKey + ?Sized>(&self, key: &Q, value: &V) -> Result<()>
     where
         K: Borrow<Q>,
@@ -119,10 +123,10 @@ impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
         self.keyspace.set(key.to_key(), value.to_value())
     }
 
-    /// Sets the value of `key` in a transaction.
+    /// Sets the value of `key` as part of the transaction `tx`.
     ///
     /// # Errors
-    /// [`Error::OtherStore`].
+    /// Returns [`Error::OtherStore`] if the transaction belongs to another store.
     pub fn set_in<Q: ToKey + ?Sized>(&self, tx: &mut Transaction, key: &Q, value: &V) -> Result<()>
     where
         K: Borrow<Q>,
@@ -130,10 +134,10 @@ impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
         tx.set(&self.keyspace, key.to_key(), value.to_value())
     }
 
-    /// Removes `key` in a transaction.
+    /// Removes `key` as part of the transaction `tx`.
     ///
     /// # Errors
-    /// [`Error::OtherStore`].
+    /// Returns [`Error::OtherStore`] if the transaction belongs to another store.
     pub fn remove_in<Q: ToKey + ?Sized>(&self, tx: &mut Transaction, key: &Q) -> Result<()>
     where
         K: Borrow<Q>,
@@ -141,7 +145,7 @@ impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
         tx.remove(&self.keyspace, key.to_key())
     }
 
-    /// Removes `key`. Returns whether it had a value.
+    /// Removes `key` and returns whether it existed.
     pub fn remove<Q: ToKey + ?Sized>(&self, key: &Q) -> Result<bool>
     where
         K: Borrow<Q>,
@@ -149,14 +153,14 @@ impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
         self.keyspace.remove(key.to_key())
     }
 
-    /// Iterates over all entries, as [`Keyspace::iter`]. An entry of other types is an
+    /// Iterates over all entries, like [`Keyspace::iter`]. An entry that cannot be decoded yields
     /// [`Error::WrongType`].
     pub fn iter(&self) -> impl Iterator<Item = Result<(K, V)>> + use<K, V> {
         let entries: Iter = self.keyspace.iter();
         entries.map(typed)
     }
 
-    /// Iterates over the entries in a range, as [`Keyspace::range`].
+    /// Iterates over the entries in `range`, like [`Keyspace::range`].
     pub fn range<R: RangeBounds<K>>(
         &self,
         range: R,
@@ -178,7 +182,8 @@ impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
         snapshot.range(&self.keyspace, bounds(&range)).map(typed)
     }
 
-    /// Iterates over all entries in a transaction, as [`Transaction::iter_prefix`].
+    /// Iterates over all entries as seen by the transaction `tx`, like
+    /// [`Transaction::iter_prefix`].
     pub fn iter_in(
         &self,
         tx: &mut Transaction,
@@ -186,7 +191,8 @@ impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
         Ok(tx.iter_prefix(&self.keyspace, "")?.map(typed_pair))
     }
 
-    /// Iterates over the entries in a range, as [`Transaction::range`].
+    /// Iterates over the entries in `range` as seen by the transaction `tx`, like
+    /// [`Transaction::range`].
     pub fn range_in<R: RangeBounds<K>>(
         &self,
         tx: &mut Transaction,
@@ -195,7 +201,8 @@ impl<K: ToKey + FromKey, V: StoredValue> TypedKeyspace<K, V> {
         Ok(tx.range(&self.keyspace, bounds(&range))?.map(typed_pair))
     }
 
-    /// Removes the keys in a range, as [`Transaction::remove_range`]. Returns their number.
+    /// Removes the keys in `range` as part of `tx` and returns how many there were, like
+    /// [`Transaction::remove_range`].
     pub fn remove_range_in(&self, tx: &mut Transaction, range: impl RangeBounds<K>) -> Result<u64> {
         tx.remove_range(&self.keyspace, bounds(&range))
     }

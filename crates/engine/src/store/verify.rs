@@ -18,7 +18,7 @@ use crate::recovery::{self, OnCorruption, Trust};
 use crate::store::contents::Contents;
 use crate::store::core::Core;
 
-/// Bytes of a KVS1 log between two progress reports.
+/// Number of bytes of a KVS1 log to read between progress reports.
 const PROGRESS_STEP: u64 = 4 << 20;
 
 /// The result of a verification.
@@ -31,12 +31,12 @@ pub struct VerifyReport {
     pub segments: u64,
     /// Number of bytes read.
     pub bytes: u64,
-    /// All corrupt places, with file and offset.
+    /// An error for each corruption found, giving its file and offset.
     pub corruption: Vec<Error>,
 }
 
 impl VerifyReport {
-    /// Whether no corruption was found.
+    /// Returns `true` if no corruption was found.
     pub fn is_intact(&self) -> bool {
         self.corruption.is_empty()
     }
@@ -47,7 +47,7 @@ pub(super) fn verify_open(core: &Core, progress: impl FnMut(Progress)) -> Result
     let contents = &*core.contents;
     let maintenance = &core.maintenance;
     maintenance.check_may_lock()?;
-    // Prevents segments from being removed meanwhile.
+    // Hold the maintenance lock so that compaction cannot remove segments during verification.
     let _survivors = maintenance.lock();
     let mut report = VerifyReport::default();
     verify_lists(contents, &mut report);
@@ -55,15 +55,15 @@ pub(super) fn verify_open(core: &Core, progress: impl FnMut(Progress)) -> Result
     Ok(report)
 }
 
-/// Verifies the store in `directory` without opening it. Also works if the store is too corrupt to
-/// be opened. Changes nothing.
+/// Verifies the store in `directory` without opening or modifying it. This works even if the store
+/// is too corrupt to open.
 #[cfg_attr(
     feature = "server",
     doc = "For a KVS1 store, checks every line, and counts each file as a segment."
 )]
-///
 /// # Errors
-/// [`Error::NoStore`], [`Error::Locked`], and [`Error::Io`] if the directory cannot be read at all.
+/// Returns [`Error::NoStore`] if there is no store, [`Error::Locked`] if it is in use, or
+/// [`Error::Io`] if the directory cannot be read at all.
 pub fn verify_directory(
     directory: impl AsRef<Path>,
     options: &Options,
@@ -164,7 +164,8 @@ fn verify_segments(
     let total = segments.iter().map(|(end, _)| end).sum();
     for (end, segment) in &segments {
         match verify_segment(contents, segment, *end, report) {
-            // The segment may have been removed meanwhile.
+            // Report the error only if the segment still exists, because it may have been removed
+            // concurrently.
             Err(error) if contents.segments.by_id(segment.id).is_some() => {
                 report.corruption.push(error)
             }

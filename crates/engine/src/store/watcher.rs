@@ -1,8 +1,8 @@
-//! Reports the keys that change, so that a server can keep indexes of its own.
+//! Notifies a watcher of changing keys, so that a server can maintain secondary indexes.
 //!
 //! # Invariant
-//! - A key is reported while its index is locked, before readers see the change. So a snapshot has all
-//!   changes that were reported before it began, and none that is reported afterwards.
+//! - A key is reported while its index is locked, before the change becomes visible. A snapshot
+//!   therefore includes every change reported before it was taken, and none reported afterwards.
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,16 +10,17 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use crate::ids::KeyspaceNumber;
 
-/// Learns of changes, whichever log has applied them. It must not call the store.
+/// Receives notifications of key changes, regardless of which log they came through.
+/// Implementations must not call back into the store.
 pub trait Watcher: Debug + Send + Sync {
-    /// These keys are about to be set or removed. Expiry is not reported.
+    /// Called just before the given keys are set or removed. Keys that expire are not reported.
     fn changing(&self, keys: &mut dyn Iterator<Item = (KeyspaceNumber, &[u8])>);
 
-    /// A keyspace has lost all its keys, or a range of them.
+    /// Called when a keyspace is cleared or a range of its keys is removed.
     fn cleared(&self, keyspace: KeyspaceNumber);
 }
 
-/// The watcher of a store, if it has one.
+/// Holds a store's optional watcher and forwards notifications to it.
 #[derive(Debug, Default)]
 pub struct Watching {
     is_on: AtomicBool,
@@ -46,7 +47,8 @@ impl Watching {
 
 #[cfg(feature = "server")]
 impl crate::KvStore {
-    /// Reports changes to `watcher`, or to none. It gets all that a later snapshot lacks.
+    /// Installs `watcher`, or removes the current one if it is `None`. The watcher is notified of
+    /// every change that a snapshot taken after this call does not include.
     pub fn set_watcher(&self, watcher: Option<Arc<dyn Watcher>>) {
         let watching = &self.contents().watching;
         let mut current = watching.watcher.write().unwrap_or_else(PoisonError::into_inner);

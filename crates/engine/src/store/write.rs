@@ -1,5 +1,6 @@
-//! Appends writes to the log. [`apply`](super::apply) then applies them to the index. If writes
-//! must be synced before they are acknowledged, a commit happens in between.
+//! Appends writes to the log, after which [`apply`](super::apply) applies them to the index. If
+//! writes must be durable before they are acknowledged, a group commit syncs them between these two
+//! steps.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
@@ -27,10 +28,10 @@ use crate::store::requirement::{Checked, Requirements};
 use crate::store::syncer::Syncer;
 use crate::store::turns::Turns;
 
-/// Capacity for changes that is kept after a large batch.
+/// The capacity to which the reusable buffer of changes is shrunk after a large batch.
 const CHANGES_KEPT: usize = 8192;
 
-/// Checks batches, appends them, and applies them or hands them to the committer.
+/// Validates and appends batches, and then either applies them or hands them to the committer.
 pub struct BatchWriter {
     pub(super) durability: Durability,
     pub(super) max_key_length: usize,
@@ -41,14 +42,14 @@ pub struct BatchWriter {
     pub(super) log_end: Arc<LogEnd>,
     pub(super) syncer: Arc<Syncer>,
     pub(super) committer: Arc<Committer>,
-    /// Makes space for removes on a full disk.
+    /// The compactor, used to free space for removals when the disk is full.
     pub(super) compactor: Arc<Compactor>,
     pub(super) turns: Turns,
     /// Bytes of keys and values written by callers since the store was opened.
     pub user_bytes: AtomicU64,
 }
 
-/// The index entries of the keys of a batch.
+/// The existing index entries for a batch's keys.
 enum SeenKeys {
     One(Previous),
     Many(Vec<Previous>),
@@ -63,17 +64,18 @@ impl SeenKeys {
     }
 }
 
-/// The state of the keys of a batch before it is written.
+/// The result of looking up a batch's keys before it is written.
 pub(super) struct Lookup {
     keys: SeenKeys,
-    /// Held until the batch is applied.
+    /// The existing values that the batch points to, which must not move until it is applied.
     pub(super) values: HeldValues,
-    /// How much of the reserve the batch may use.
+    /// How much of the reserved disk space the batch may use.
     pub(super) claim: Claim,
 }
 
 impl BatchWriter {
-    /// Runs `write` after the current [turn](super::turns), and again after making space if needed.
+    /// Waits for any transaction's exclusive [turn](super::turns) to end and then runs `write`,
+    /// retrying after freeing disk space if necessary.
     pub(super) fn admitted<T>(
         &self,
         claim: impl FnOnce() -> Claim,
@@ -83,7 +85,7 @@ impl BatchWriter {
         self.compactor.with_space(claim, write)
     }
 
-    /// Appends a batch. On return it is applied, and as durable as the options require.
+    /// Writes a batch, returning once it has been applied and is as durable as the options require.
     pub fn write(&self, operations: &[Operation<'_>]) -> Result<Sequence> {
         if !self.applies_after_sync() {
             let last = self.write_unsynced(operations, claim_of(operations))?;
@@ -118,8 +120,8 @@ impl BatchWriter {
         let seen = Lookup { claim, ..self.look_up(&guard, operations)? };
         let mut appender = self.log_end.lock();
         if !appender.in_flight.is_empty() {
-            // Earlier writes wait for a sync before they are applied. This one must not be applied
-            // before them.
+            // Earlier writes are still waiting for a sync before being applied, so queue this one
+            // after them to preserve the order.
             drop(guard);
             let appended = self.append_pending(&mut appender, operations, seen, Completion::Thread);
             let last = appended.map_err(|(error, _)| error)?;
@@ -131,8 +133,8 @@ impl BatchWriter {
         Ok(last)
     }
 
-    /// Appends a batch. `done` is called when it is durable and applied, on a thread of the store,
-    /// or on this one if there is nothing to wait for.
+    /// Appends a batch and calls `done` once it is durable and applied. `done` runs on one of the
+    /// store's threads, or on the calling thread if there is nothing to wait for.
     pub fn submit(
         &self,
         requirements: Requirements<'_>,
@@ -155,7 +157,8 @@ impl BatchWriter {
         }
     }
 
-    /// Leaves `done` unused if the batch was not appended.
+    /// Makes one attempt to submit a batch. If it fails before the batch is appended, the callback
+    /// is left in `done`.
     fn submit_once(
         &self,
         requirements: Requirements<'_>,
@@ -185,8 +188,9 @@ impl BatchWriter {
         }
     }
 
-    /// Whether writes are applied only after a sync. With replicated logs, writes outside entries
-    /// are rare and applied at once. So the index reflects everything except entries.
+    /// Returns whether writes are applied only after they have been synced. In a replicated store,
+    /// direct writes are rare and are applied immediately, so only log entries can be missing from
+    /// the index.
     fn applies_after_sync(&self) -> bool {
         self.durability == Durability::Always && !self.replicas.in_use()
     }
@@ -196,7 +200,7 @@ impl BatchWriter {
         if self.durability == Durability::Always { self.syncer.sync() } else { Ok(()) }
     }
 
-    /// Writes a batch while the caller holds the appender's lock, which ends then.
+    /// Writes a batch using the caller's appender lock, which is then released.
     pub(super) fn write_locked(
         &self,
         appender: MutexGuard<'_, Appender>,
@@ -208,8 +212,8 @@ impl BatchWriter {
         self.write_looked_up(appender, operations, seen, guard)
     }
 
-    /// As [`write_locked`](BatchWriter::write_locked), for keys that were already looked up.
-    /// `guard` must have been taken before that.
+    /// Works like [`write_locked`](BatchWriter::write_locked) for a batch whose keys have already
+    /// been looked up. `guard` must have been acquired before that lookup.
     pub(super) fn write_looked_up(
         &self,
         mut appender: MutexGuard<'_, Appender>,
@@ -256,7 +260,7 @@ impl BatchWriter {
         self.check_keyspaces(operations)
     }
 
-    /// Fails if a keyspace was dropped.
+    /// Fails if any operation targets a keyspace that has been dropped.
     fn check_keyspaces(&self, operations: &[Operation<'_>]) -> Result<()> {
         let mut checked = KeyspaceNumber::DEFAULT;
         for operation in operations {
@@ -268,15 +272,15 @@ impl BatchWriter {
         Ok(())
     }
 
-    /// Fails if corruption hides the current record of one of the keys, so that these operations
-    /// could not be applied.
+    /// Fails if corruption prevents the current record of one of the keys from being identified, in
+    /// which case the operations could not be applied.
     pub fn check_keys(&self, operations: &[Operation<'_>]) -> Result<()> {
         self.find_all(&pin(), operations).map(drop)
     }
 
-    /// Looks up the current records of the keys before the appender is locked. This detects
-    /// corruption while the write can still be refused, and loads the needed data into the CPU
-    /// cache. A set may skip a record that is not in memory, see [`blind`](crate::keyspaces::blind).
+    /// Looks up the keys' current records before the appender is locked. This detects corruption
+    /// while the write can still be rejected, and warms the CPU cache. A `Set` may skip a record
+    /// that is not in memory; see [`blind`](crate::keyspaces::blind).
     pub(super) fn look_up(&self, guard: &Guard, operations: &[Operation<'_>]) -> Result<Lookup> {
         let keys = self.find_all(guard, operations)?;
         let held = |(number, operation): (usize, &Operation<'_>)| {
@@ -320,7 +324,7 @@ impl BatchWriter {
         Ok(SeenKeys::Many(found))
     }
 
-    /// Appends a batch. The changes to apply are then in `appender.changes`.
+    /// Appends a batch to the log, leaving the index changes to apply in `appender.changes`.
     pub(super) fn append(
         &self,
         appender: &mut Appender,
@@ -328,7 +332,8 @@ impl BatchWriter {
         seen: &Lookup,
     ) -> Result<Sequence> {
         self.contents.check_open()?;
-        // No keyspace is dropped while the appender is locked.
+        // This check cannot go stale, because no keyspace can be dropped while the appender is
+        // locked.
         self.contents.check_indexes(
             operations.iter().copied(),
             |number, _| Ok(seen.keys.get(number).record.is_none()),
@@ -386,8 +391,9 @@ impl BatchWriter {
         last
     }
 
-    /// Whether a small batch removes a value that may be too large for compaction to move. Compaction
-    /// may be unable to free anything until that value is gone, so the batch may use its share.
+    /// Returns whether this is a small batch that removes a value that may be too large for
+    /// compaction to move. Compaction may be unable to free anything until that value is gone, so
+    /// the batch may use the disk space reserved for compaction.
     fn unblocks_compaction(&self, operations: &[Operation<'_>], seen: &Lookup) -> bool {
         const MAX_OPERATIONS: usize = 16;
         let reserve = &self.contents.segments.reserve;
@@ -399,8 +405,9 @@ impl BatchWriter {
         claim_of(operations) == Claim::Remove && longest > reserve.assured_for_compaction() / 2
     }
 
-    /// Appends a batch and applies it at once. Used if writes need not be synced, and during a
-    /// conversion, which becomes durable as a whole. `guard` was held when the keys were looked up.
+    /// Appends a batch and applies it immediately. This is used when writes need not be synced
+    /// first, and during a KVS1 conversion, which becomes durable as a whole. `guard` must have
+    /// been held since the keys were looked up.
     fn append_and_apply(
         &self,
         appender: &mut Appender,
@@ -418,7 +425,8 @@ impl BatchWriter {
         Ok(last)
     }
 
-    /// Writes a batch of a conversion. The conversion becomes durable as a whole at its end.
+    /// Writes one batch of a KVS1 conversion. The conversion becomes durable as a whole when it
+    /// finishes.
     pub fn convert_batch(&self, operations: &[Operation<'_>]) -> Result<()> {
         self.check_operations(operations)?;
         let guard = pin();
@@ -441,8 +449,8 @@ impl BatchWriter {
             Err(error) => return Err((error, completion)),
         };
         let keys = operations.iter().map(|operation| Box::from(operation.key));
-        // The thread does not stay pinned until these changes are applied, so the old locations may
-        // become invalid.
+        // Forget the old locations. The thread does not stay pinned until these changes are
+        // applied, so the locations could become invalid.
         let changes = appender.changes.iter().map(|change| Change { old: None, ..*change });
         let changes: Vec<(Box<[u8]>, Change)> = keys.zip(changes).collect();
         for (key, change) in &changes {

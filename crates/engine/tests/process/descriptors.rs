@@ -1,11 +1,13 @@
-//! A store in a process that has as many files open as it may. The limit is that of all threads.
+//! Tests a store in a process that has run out of file descriptors. The limit is shared by all
+//! threads.
 
 use std::fs::File;
 
 use aryavarth::{Durability, KvStore, Options};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Whatever takes the last one, a segment or the sync of its directory.
+/// The store must recover whether descriptors run out while creating a segment or while syncing its
+/// directory.
 #[test]
 fn a_store_goes_on_once_there_are_descriptors_again() {
     let _alone = crate::alone();

@@ -1,4 +1,5 @@
-//! Tests that change or measure the whole process. Each begins with [`alone`].
+//! Tests that modify or measure process-wide state. Each one starts by calling [`alone`], so that
+//! they run one at a time.
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 #![allow(clippy::disallowed_methods, reason = "the tests look at files from outside")]
 
@@ -8,7 +9,7 @@ mod working_directory;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Keeps the other tests waiting until the guard is dropped.
+/// Blocks the other tests in this binary until the returned guard is dropped.
 fn alone() -> MutexGuard<'static, ()> {
     static PROCESS: Mutex<()> = Mutex::new(());
     PROCESS.lock().unwrap_or_else(PoisonError::into_inner)

@@ -1,5 +1,5 @@
-//! The memory of the index after a store was opened. The threads of other
-//! tests could delay the freeing of old nodes.
+//! Tests the index's memory usage after recovery. This must run alone, because other tests' threads
+//! could delay the reclamation of old nodes.
 
 use std::sync::Arc;
 
@@ -11,7 +11,8 @@ fn open(disk: &SimDisk) -> KvStore {
     KvStore::open_with("/store", options).unwrap()
 }
 
-/// Each change of an ordered index replaces nodes of nearly a kilobyte together.
+/// Each change to an ordered index retires almost a kilobyte of nodes, so replay must free them as
+/// it goes.
 #[test]
 fn old_nodes_are_freed_while_many_removes_are_replayed() {
     let _alone = crate::alone();

@@ -1,4 +1,5 @@
-//! A store stays where it was opened, wherever the process goes. The directory is that of all threads.
+//! Tests that an open store is unaffected by a change of the working directory, which is shared by
+//! all threads.
 
 use std::fs;
 

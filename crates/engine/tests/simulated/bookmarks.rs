@@ -1,4 +1,5 @@
-//! A bookmark names each key that has changed since, or refuses.
+//! Tests that a bookmark either reports every key that has changed since it was taken, or returns
+//! an error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -8,7 +9,7 @@ use aryavarth::{Bookmark, Durability, Error, KeyspaceNumber, KvStore, Result, Wa
 
 use crate::common::{STORE, options};
 
-/// The reported keys. `None` stands for all.
+/// A watcher that collects the reported keys. `None` represents a cleared keyspace.
 #[derive(Debug, Default)]
 struct Reported(Mutex<BTreeSet<Option<Vec<u8>>>>);
 

@@ -1,4 +1,5 @@
-//! The promise "corruption is detected, never served": files are changed behind the store's back.
+//! Tests the guarantee that corruption is detected and never served, by modifying a store's files
+//! directly.
 //!
 //! ```text
 //!  a whole store ─ corrupt ─▶ open    an error that names the file, or a store that reads right or in
@@ -7,12 +8,13 @@
 //!                      └───▶ salvage  has every key whose record is intact
 //! ```
 //!
-//! # The limit
-//! In a store that was not closed, the bytes after the last place that a later record or the
-//! manifest proves to be synced may be a torn tail: corruption there takes the last commit back,
-//! unnoticed. With one writer and `Durability::Always` these are the bytes of the last commit and
-//! the space behind it, no more; see `corruption_of_a_killed_store`. Corruption of many bytes that reaches
-//! into the last commit destroys the proof with what it would have proven, and takes back both.
+//! # Limitation
+//! If a store was not closed cleanly, the bytes after the last position that a later record or the
+//! manifest proves to be synced may be a torn tail. Corruption there silently rolls back the last
+//! commit. With one writer and `Durability::Always`, this affects only the last commit and the
+//! space after it; see `corruption_of_a_killed_store`. A long corrupt range that extends into the
+//! last commit destroys both the earlier records and the proof that they were synced, so all of
+//! them are rolled back.
 
 mod cases;
 mod subject;

@@ -1,8 +1,8 @@
-//! The promise "no acknowledged write is lost, no batch is split, it always opens", proven on the
-//! simulated disk by trying every crash there is.
+//! Tests the crash guarantees: no acknowledged write is lost, batches are atomic, and the store
+//! always reopens. Each workload is crashed at every call to the simulated disk.
 //!
-//! The longest workloads are ignored by `cargo test`. `.ci/run full` includes them. More crashes of each are tried with
-//! `ARYAVARTH_EXHAUSTIVE=1`.
+//! `cargo test` ignores the longest workloads, but `.ci/run full` includes them. Set
+//! `ARYAVARTH_EXHAUSTIVE=1` to try more crash variants of each.
 
 mod every_call;
 mod full_disk;

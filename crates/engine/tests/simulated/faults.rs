@@ -1,5 +1,5 @@
-//! The promises of a store whose disk fails: an error is an error at once, is reported as what it is, and
-//! nothing is lost or made up because of it.
+//! Tests a store's guarantees when its disk fails: every error is reported immediately and
+//! accurately, and no data is lost or invented as a result.
 //!
 //! ```text
 //!  run 0:  all the calls, 1 … N

@@ -1,4 +1,5 @@
-//! Golden scripts: `tests/scripts/*.txt` hold commands and, below a line `---`, what they print.
+//! Golden tests of the engine. Each script in `tests/scripts/*.txt` contains commands followed by a
+//! `---` line and their expected output.
 //!
 //! ```text
 //! # A remark.
@@ -9,10 +10,11 @@
 //! 1
 //! ```
 //!
-//! A script runs on a simulated disk with fixed random numbers and a clock that stands still, so that
-//! every byte is the same each time; `dump` and `manifest` show them. The commands are in
-//! `session.rs`. `UPDATE=1 cargo test` writes what is printed now into the scripts: review the
-//! difference, for these bytes are the format that stores out there have.
+//! A script runs on a simulated disk with a fixed random seed and a stopped clock, so the files are
+//! byte-for-byte identical on every run. The `dump` and `manifest` commands print those bytes, and
+//! `session.rs` lists all commands. `UPDATE=1 cargo test` writes the actual output into the
+//! scripts. Review the diff carefully, because these bytes are the on-disk format of existing
+//! stores.
 
 mod replicated;
 mod session;
@@ -28,7 +30,7 @@ fn scripts_print_what_they_say() {
     aryavarth_testkit::golden::check(&scripts, run);
 }
 
-/// The script with what its commands print now.
+/// Runs a script and returns its text with the actual output of its commands.
 fn run(script: &str) -> String {
     let mut session = Session::new();
     let mut blocks = Vec::new();

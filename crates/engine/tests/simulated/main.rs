@@ -1,7 +1,7 @@
-//! Crashes, faults and corruption on the simulated disk.
+//! Tests of crashes, I/O faults and corruption on the simulated disk.
 //!
-//! These tests are not in the program `store`. Compaction on a full disk waits for all readers of the
-//! process, and the tests of `store` keep dozens of readers busy.
+//! These tests are kept out of the `store` test binary because compaction on a full disk waits for
+//! all readers in the process, and the `store` tests keep dozens of readers busy.
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 #![allow(clippy::disallowed_methods, reason = "the tests look at files from outside")]
 

@@ -1,6 +1,6 @@
-//! The promises of replicated logs: what was synced is found again, in order and whole; what was not
-//! applied is not seen; what was truncated never comes back. Proven on the simulated disk by trying
-//! every crash there is.
+//! Tests the guarantees of replicated logs: synced entries are recovered complete and in order,
+//! unapplied entries are invisible to reads, and truncated entries never reappear. Every possible
+//! crash of a workload is tried on the simulated disk.
 
 mod crashes;
 mod model;
@@ -99,7 +99,7 @@ fn what_is_truncated_never_comes_back() {
     set(&log, 2, 1, "c", "3");
     log.save_committed(id(2, 1)).unwrap();
     log.apply(EntryIndex(1)).unwrap();
-    // Enough to fill segments, so that the truncated entry's one is rewritten.
+    // Fill several segments, so that compaction rewrites the one containing the truncated entry.
     for index in 2..60 {
         set(&log, 2, index, "filler", &"x".repeat(200));
     }
@@ -178,7 +178,8 @@ fn a_replica_that_is_forgotten_leaves_values_and_nothing_else() {
     assert_eq!(get(&store, "a").as_deref(), Some("2"));
 }
 
-/// Or a group would take it for one that has all that was committed up to there.
+/// A recreated replica must not inherit the log position of a removed one. Otherwise its Raft group
+/// would assume that it has every entry committed up to that position.
 #[test]
 fn a_replica_after_one_that_was_forgotten_has_nothing_of_it_after_a_restart_either() {
     for cleared in [false, true] {
@@ -267,7 +268,7 @@ fn what_does_not_fit_is_refused() {
     assert!(os.unwrap().replicated_shards().is_empty());
 }
 
-/// A segment's worth of values that stay.
+/// Writes about one segment's worth of values under keys that start with `prefix`.
 fn fill(store: &KvStore, prefix: &str) {
     for number in 0..20 {
         store.set(format!("{prefix}{number}"), vec![b'x'; 200]).unwrap();
@@ -282,7 +283,8 @@ fn a_truncated_remove_is_not_kept_as_a_tombstone() {
     set(&log, 1, 0, "a", "1");
     log.apply(EntryIndex(0)).unwrap();
     log.purge(id(1, 0)).unwrap();
-    // An older segment that stays is what a tombstone is kept for.
+    // Create an older segment that stays live, because tombstones are only kept while such a
+    // segment exists.
     fill(&store, "old");
     let mut batch = WriteBatch::new();
     batch.remove("a");
@@ -329,7 +331,8 @@ fn a_tombstone_stays_while_what_was_rewritten_before_it_took_effect_needs_it() {
     log.purge(id(1, 0)).unwrap();
     fill(&store, "a");
     fill(&store, "a");
-    // Appended before the rewrite of what it removes, applied after.
+    // This remove is appended before compaction rewrites the value that it removes, but is applied
+    // afterwards.
     let mut batch = WriteBatch::new();
     batch.remove("key");
     log.append(&[NewEntry { id: id(1, 1), payload: Payload::Effects(&batch) }]).unwrap();

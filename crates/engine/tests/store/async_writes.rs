@@ -1,4 +1,4 @@
-//! Writes as futures, on no runtime at all.
+//! Tests asynchronous writes without any async runtime.
 
 use std::future::Future;
 use std::pin::pin;
@@ -85,7 +85,7 @@ fn flush_waits_for_all_that_was_submitted_before() {
                 let submitted = &submitted;
                 scope.spawn(move || {
                     for number in 0..50 {
-                        // Dropped: the batch is written all the same.
+                        // The batch must be written even though its future is dropped.
                         drop(store.write_async(&batch(&format!("{writer} {number}"), "")));
                         submitted.fetch_add(1, Ordering::SeqCst);
                         if number % 10 == 0 {

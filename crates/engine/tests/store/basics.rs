@@ -1,4 +1,4 @@
-//! What every user does first.
+//! Tests of the basic operations that every user of the store relies on.
 
 #[path = "basics/guide.rs"]
 mod guide;
@@ -144,7 +144,8 @@ fn submitted_batches_complete_in_order() {
     assert_eq!(store.len(), 101);
 }
 
-/// Others wait for the thread that it is called on.
+/// Completion callbacks run on a thread that other writers depend on, so it must survive a panic in
+/// one.
 #[test]
 fn a_panic_in_what_is_called_back_stops_no_other_write() {
     let directory = tempfile::tempdir().unwrap();
@@ -293,14 +294,15 @@ fn a_compaction_cut_by_a_read_error_leaves_nothing_behind() {
     let segment = std::path::Path::new("/store/segments/0000000001.seg");
     disk.break_media(segment, 400 << 10, 8);
     store.compact().unwrap();
-    // Ends the segment that the cut rewrite was writing to.
+    // Taking a backup seals the segment that the interrupted compaction was writing to.
     store.backup("/backup").unwrap();
     store.compact().unwrap();
     let corrupt = (0..1500).filter(|i| store.get(format!("key{i}")).is_err()).count();
     assert_eq!(corrupt, 1, "only the record on the broken media");
 }
 
-/// Each of these calls would wait for a lock that its own thread holds.
+/// Maintenance calls made during an export or verification on the same thread must fail, because
+/// they would deadlock on a lock that the thread already holds.
 #[test]
 fn a_store_refuses_to_wait_for_its_own_caller() {
     let directory = tempfile::tempdir().unwrap();
@@ -321,7 +323,7 @@ fn a_store_refuses_to_wait_for_its_own_caller() {
     for entry in store.export().unwrap() {
         entry.unwrap();
         assert!(calls(&store).iter().all(is_busy));
-        // Only maintenance is refused: reads and writes go on.
+        // Only maintenance is rejected, while reads and writes keep working.
         store.set("other", "value").unwrap();
     }
     store.verify(|_| assert!(calls(&store).iter().all(is_busy))).unwrap();

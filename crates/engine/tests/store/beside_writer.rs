@@ -1,4 +1,5 @@
-//! Stores that are read while another process writes to them, or from a disk that cannot be written.
+//! Tests reading a store while another process writes to it, and reading one without write
+//! permission.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -11,7 +12,8 @@ use aryavarth::{Durability, Error, KvStore, Maintenance, Options, StoreAccess, W
 
 /// Number of keys that the writer sets in turn.
 const KEYS: u64 = 50;
-/// Batches that the writer may be ahead. A slow reader gives up if the files never stop changing.
+/// Maximum number of batches by which the writer may run ahead of the reader. Without a limit, a
+/// slow reader would give up because the files never stop changing.
 const MAX_LEAD: u64 = 10_000;
 
 /// Sets a flag when it is dropped, so that a failed assertion stops the other thread.
@@ -23,7 +25,8 @@ impl Drop for Stop<'_> {
     }
 }
 
-/// Each batch has the same number at its beginning and its end.
+/// Writes batches until stopped. Each batch sets its first and last key to the same number, so that
+/// a reader can detect a partial batch.
 fn write_until(stopped: &AtomicBool, read: &AtomicU64, store: &KvStore) {
     let mut batch = WriteBatch::new();
     for number in 1_u64.. {
@@ -125,6 +128,6 @@ fn a_store_is_read_without_permission_to_write() {
         store.close().unwrap();
     }
     assert_eq!(files().count(), before);
-    // So that the directory can be removed.
+    // Restore write permission so that the temporary directory can be removed.
     [directory.path(), &folder].iter().for_each(|directory| set_mode(directory, 0o700));
 }

@@ -1,4 +1,4 @@
-//! The change stream of the library.
+//! Tests the library's change stream.
 
 use std::time::{Duration, SystemTime};
 
@@ -22,7 +22,7 @@ fn shown(change: aryavarth::Result<Change>) -> String {
     format!("{} {} {what}{}", sequence.0, key.escape_ascii(), if ends_batch { "" } else { "," })
 }
 
-/// Fills many segments with values that are replaced.
+/// Overwrites one key `count` times, filling many segments with stale values.
 fn overwrite(store: &KvStore, count: u64) {
     (0..count).for_each(|number| store.set("key", format!("{number:0200}")).unwrap());
 }

@@ -1,5 +1,5 @@
-//! Values that compaction compresses. With `ARYAVARTH_COMPRESSION=always`, the tests of crashes and faults
-//! run on such values, too.
+//! Tests the compression of values during compaction. With `ARYAVARTH_COMPRESSION=always`, the
+//! crash and fault tests also run on compressed values.
 
 mod corruption;
 mod fixture;
@@ -33,7 +33,8 @@ fn key(number: u64) -> String {
     format!("session:{number:09}")
 }
 
-/// About 300 bytes, with no repetition within one value: only a dictionary shrinks it.
+/// Returns a value of about 300 bytes with no internal repetition, so that it only compresses with
+/// a dictionary.
 fn value_of_kind(kind: u64, number: u64) -> Vec<u8> {
     let field =
         |field| format!("{:x}={:x};", random(kind << 8 | field), random(number + field) >> 52);
@@ -53,7 +54,7 @@ fn check(keyspace: &Keyspace) {
         .for_each(|number| assert_eq!(keyspace.get(key(number)).unwrap(), Some(value(number))));
 }
 
-/// A store whose values are all compressed.
+/// Creates a store in which all values are compressed.
 fn compressed(disk: &SimDisk) -> KvStore {
     let store = open(disk, Compression::Always);
     fill(&store);
@@ -93,7 +94,8 @@ fn compressed_values_are_read_in_every_way() {
     check(&KvStore::open_with("/restored", plain).unwrap());
 }
 
-/// A segment that is much larger than its sample, and a dictionary of several pages.
+/// Tests compression with a segment that is much larger than the training sample, and a dictionary
+/// that spans several pages.
 #[test]
 fn json_sessions_take_a_third_of_their_space() {
     let session = |number: u64| {
@@ -224,7 +226,7 @@ fn auto_begins_when_memory_is_short_and_only_never_goes_back() {
     let store = open(&disk, Compression::Auto);
     fill(&store);
     let rewrite = |store: &KvStore, step| {
-        // Each segment gets stale records.
+        // Create stale records in every segment, so that compaction rewrites them all.
         (0..KEYS).step_by(step).for_each(|number| store.set(key(number), value(number)).unwrap());
         store.compact().unwrap();
         check(store);
@@ -257,7 +259,8 @@ fn a_dictionary_is_removed_with_the_last_value() {
     assert_eq!(store.stats().log_bytes, 0);
 }
 
-/// Plain copies would need more space than the rewrite frees.
+/// Compaction on a full disk must work with any compression setting, even though uncompressed
+/// copies would need more space than it frees.
 #[test]
 fn a_full_disk_is_emptied_whatever_the_option() {
     for compression in [Compression::Never, Compression::Auto, Compression::Always] {

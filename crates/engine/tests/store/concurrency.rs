@@ -1,11 +1,11 @@
-//! Many threads at once, while segments fill up, compaction moves records and checkpoints are taken.
+//! Tests many concurrent readers and writers while segments fill up, compaction moves records and
+//! checkpoints are written.
 //!
-//! Each value carries its key, a counter and a checksum, so a reader knows by itself whether what it
-//! got is whole and whose it is. What must never be seen: a counter that goes back, a value of
-//! another key, a removed key that is there again, an increment that is gone. Nothing here measures
-//! time; the amount of work is fixed.
+//! Each value contains its key, a counter and a checksum, so a reader can check whether it is
+//! intact and belongs to the requested key. A reader must never see a counter go backwards, a value
+//! of another key, a removed key reappear, or a lost increment. The tests perform a fixed amount of
+//! work and do not depend on timing.
 
-// Also in what the tests share.
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Barrier, Mutex, mpsc};
@@ -32,14 +32,15 @@ fn key(writer: usize, number: usize) -> String {
     format!("writer {writer} key {number}")
 }
 
-/// A value that proves itself. Its length varies with the counter.
+/// Builds a self-checking value from the key, the counter and a checksum. Its length varies with
+/// the counter.
 fn value(key: &str, counter: u64) -> Vec<u8> {
     let padding = "x".repeat((counter % 7 * 60) as usize);
     let body = format!("{key}|{counter}|{padding}");
     format!("{body}|{:08x}", checksum(body.as_bytes())).into_bytes()
 }
 
-/// The counter in a value that `key` has.
+/// Verifies that `value` is intact and belongs to `key`, and returns its counter.
 fn counter(key: &str, value: &[u8]) -> u64 {
     let text = std::str::from_utf8(value).expect("a value is text");
     let (body, sum) = text.rsplit_once('|').expect("a value ends with its checksum");
@@ -49,13 +50,13 @@ fn counter(key: &str, value: &[u8]) -> u64 {
     parts.next().and_then(|counter| counter.parse().ok()).expect("a value has a counter")
 }
 
-/// FNV-1a: enough to distinguish a mixture of two values from either.
+/// Computes an FNV-1a hash, which is sufficient to detect a torn mixture of two values.
 fn checksum(bytes: &[u8]) -> u32 {
     bytes.iter().fold(0x811c_9dc5, |sum, byte| (sum ^ u32::from(*byte)).wrapping_mul(0x0100_0193))
 }
 
-/// What is known of a key: `started` is raised before a write, `done` after it was acknowledged. Even
-/// counters are sets, odd ones removes.
+/// The progress of the writes to one key. `started` is advanced before each write and `done` after
+/// its acknowledgment. Even counters are sets and odd ones are removes.
 struct Progress {
     is_removed_at_times: bool,
     started: AtomicU64,
@@ -69,7 +70,8 @@ impl Progress {
         Progress { is_removed_at_times: !number.is_multiple_of(3), started, done }
     }
 
-    /// Whether a reader may find this, if `done` was at least `before` when it began to look.
+    /// Asserts that `found` is a valid result for a read that started when `done` was at least
+    /// `before`.
     fn check(&self, key: &str, before: u64, found: Option<u64>) {
         let after = self.started.load(Ordering::SeqCst);
         match found {
@@ -92,7 +94,7 @@ impl Progress {
 
 struct Keys {
     progress: Vec<Vec<Progress>>,
-    /// No writer begins before all readers run.
+    /// Holds the writers back until all readers are running.
     start: Barrier,
 }
 
@@ -105,7 +107,7 @@ impl Keys {
         }
     }
 
-    /// One writer: it alone writes its keys, so that it knows what each must have.
+    /// Runs one writer. No other thread writes its keys, so it knows what each must contain.
     fn write(&self, store: &KvStore, writer: usize, rounds: u64) {
         self.start.wait();
         for counter in 1..=rounds {
@@ -123,7 +125,7 @@ impl Keys {
         }
     }
 
-    /// One reader: looks at keys of all writers until it is stopped.
+    /// Runs one reader, which checks random keys of all writers until it is stopped.
     fn read(&self, store: &KvStore, reader: usize, stop: &AtomicBool) {
         let mut newest = BTreeMap::new();
         let mut random = fastrand::Rng::with_seed(reader as u64);
@@ -144,7 +146,7 @@ impl Keys {
         }
     }
 
-    /// Everything must be as the last writes left it.
+    /// Checks that every key reflects its last write.
     fn check_rest(&self, store: &KvStore) {
         let mut expected = 0;
         for (writer, keys) in self.progress.iter().enumerate() {
@@ -221,7 +223,7 @@ fn readers_never_see_the_past_while_writes_are_synced() {
     writers_and_readers(Durability::Always, 25);
 }
 
-/// Adds one to a counter in the store, whatever the others do.
+/// Increments a stored counter with compare-and-swap, retrying on conflicts.
 fn increment(store: &KvStore, key: &str, expect: fn(&aryavarth::Entry) -> Expected<'_>) {
     loop {
         let entry = store.get_entry(key).unwrap().expect("the counter is never removed");
@@ -295,7 +297,8 @@ fn only_one_takes_a_key_that_is_absent() {
                 let key = &key;
                 scope.spawn(move || {
                     let outcome = store.set_with(key, thread.to_string(), once).unwrap();
-                    // A writer that gets a "no" can read the winner's value: it is durable and applied.
+                    // A writer that is declined must be able to read the winner's value, which is
+                    // durable and applied by then.
                     let seen = store.get(key).unwrap().expect("somebody has won");
                     outcomes.lock().unwrap().push((thread, outcome, seen));
                 });
@@ -370,7 +373,7 @@ fn iterate_once(store: &KvStore, lasting: usize) {
     assert_eq!(found, lasting, "some lasting key was not returned");
 }
 
-/// A batch moves an amount from one account to another; no single step may lose any of it.
+/// Each batch transfers an amount between two accounts, and the total must be preserved.
 #[test]
 fn batches_of_many_threads_keep_the_sum() {
     const ACCOUNTS: u64 = 8;
@@ -389,7 +392,8 @@ fn batches_of_many_threads_keep_the_sum() {
                     let from = (thread + step) % ACCOUNTS;
                     let to = (thread * 3 + step * 5) % ACCOUNTS;
                     let mut batch = WriteBatch::new();
-                    // Submitted while the balances are held, so both see the same order.
+                    // Submit while holding the lock, so that the model and the store apply the
+                    // transfers in the same order.
                     let mut balances = balances.lock().unwrap();
                     balances[from as usize] -= 1;
                     balances[to as usize] += 1;
@@ -420,7 +424,8 @@ fn batches_of_many_threads_keep_the_sum() {
     check(&KvStore::open_with(directory.path(), options).unwrap());
 }
 
-/// Closing is allowed at any time: what was acknowledged is there, what was not was refused.
+/// A store may be closed at any time. Acknowledged writes must be kept, and all others must be
+/// rejected.
 #[test]
 fn closing_while_threads_write_loses_nothing_acknowledged() {
     for (round, durability) in
@@ -453,7 +458,8 @@ fn closing_while_threads_write_loses_nothing_acknowledged() {
                 std::thread::yield_now();
             }
             store.clone().close().unwrap();
-            // While the threads find out, the next process may already be there.
+            // The store can be reopened even before the writer threads have noticed that it was
+            // closed.
             let next = KvStore::open_with(directory.path(), options.clone()).unwrap();
             next.set("next", "1").unwrap();
             let threads: Vec<_> = threads.into_iter().map(|t| t.join()).collect();
@@ -470,7 +476,8 @@ fn closing_while_threads_write_loses_nothing_acknowledged() {
     }
 }
 
-/// A batch may take a key away and give it back, with much in between.
+/// A batch may remove a key and set it again many operations later. Readers must never see the
+/// intermediate states.
 #[test]
 fn readers_see_the_last_word_of_a_batch_on_a_key_and_none_before() {
     for durability in [Durability::Os, Durability::Always] {

@@ -1,4 +1,5 @@
-//! Writes that depend on the newest state: each condition is checked together with the write.
+//! Tests conditional writes, whose conditions are checked against the latest state atomically with
+//! the write.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
@@ -102,14 +103,15 @@ fn money_that_threads_transfer_at_once_is_neither_lost_nor_made() {
     }
 }
 
-/// A long value that begins with a number.
+/// Returns a 20 kB value that starts with `count`.
 fn long_count(count: u64) -> Vec<u8> {
     let mut value = vec![7; 20_000];
     value[..8].copy_from_slice(&count.to_le_bytes());
     value
 }
 
-/// Adds 1 to the long value, on the condition that it is still the whole one that was read.
+/// Increments the counter in the long value, on the condition that the entire value is unchanged
+/// since it was read.
 fn count_on(store: &KvStore, in_batch: bool) {
     loop {
         let old = store.get("long").unwrap().unwrap();
@@ -181,7 +183,7 @@ fn the_first_condition_that_does_not_hold_is_reported_whatever_is_compared_first
     assert_eq!(unmet([1, 1, 1], Expected::Absent), None);
 }
 
-/// Moves 1 from an account to another, unless it is empty.
+/// Transfers 1 from one account to another, unless the source account is empty.
 fn transfer(store: &KvStore, from: &str, to: &str) {
     loop {
         let [source, target] = [from, to].map(|key| store.get_entry(key).unwrap().unwrap());

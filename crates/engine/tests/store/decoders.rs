@@ -1,7 +1,7 @@
-//! The fuzz targets with random bytes, in every run of the tests: the same code that `tests/fuzz/` feeds, only
-//! less of it and without a guide.
+//! Runs the fuzz targets on random bytes as part of the normal tests. This is the same code that
+//! `tests/fuzz/` exercises, but with fewer inputs and no coverage guidance.
 //!
-//! The bytes come from fixed seeds, so that a failure is there again the next time.
+//! The inputs come from fixed seeds, so failures are reproducible.
 
 use aryavarth::fuzzing::{self, feed};
 
@@ -64,7 +64,7 @@ fn a_manifest_of_lies_with_the_right_checksum() {
 
 #[test]
 fn a_checkpoint_with_an_entry_in_a_segment_s_header() {
-    // Found by the fuzzer: the location's offset becomes 0.
+    // This input was found by the fuzzer. It sets an index entry's offset to 0.
     fuzzing::checkpoint_file(&[68, 1, 0]);
 }
 

@@ -1,4 +1,5 @@
-//! Files that somebody deletes under an open store: it stops to acknowledge writes, as they would be lost.
+//! Tests that an open store stops acknowledging writes if its files are deleted, because those
+//! writes would be lost.
 
 use std::path::Path;
 
@@ -11,7 +12,8 @@ fn assert_noticed(delete: impl FnOnce(&Path)) {
     store.set("key", "value").unwrap();
     delete(&scratch.path().join("store"));
     let refused = eventually_some("a write is refused", || store.set("key", "other").err());
-    // The next file may be missed before the check comes to it.
+    // An I/O error is also acceptable, because a write may hit a missing file before the deletion
+    // check notices it.
     let is_noticed = matches!(&refused, Error::Fenced { cause } if cause.contains("deleted"));
     assert!(is_noticed || matches!(refused, Error::Io { .. }), "{refused}");
 }

@@ -1,10 +1,10 @@
-//! Group commit: one sync for all who wait, and no acknowledgment before it.
+//! Tests group commit: all waiting writers share one sync, and no write is acknowledged before it
+//! is synced.
 //!
-//! The store runs on the simulated disk behind a gate: syncs of the log are counted, and while the
-//! gate is shut they wait. So the tests see the moment at which everything is written and nothing
-//! synced, without measuring time.
+//! The store runs on a simulated disk with a gate that counts syncs of the log and blocks them
+//! while it is shut. This lets the tests observe the state in which everything is written but
+//! nothing is synced, without relying on timing.
 
-// Also in what the tests share.
 use std::borrow::Cow;
 use std::io;
 use std::path::Path;
@@ -20,9 +20,9 @@ use aryavarth::{
 
 const THREADS: u64 = 8;
 
-// --- the disk ---
+// --- A disk whose syncs can be blocked ---
 
-/// Where syncs of the log wait while it is shut.
+/// Counts syncs of the log, and blocks them while it is shut.
 #[derive(Debug, Default)]
 struct Gate {
     is_shut: Mutex<bool>,
@@ -56,7 +56,7 @@ struct GatedDisk {
 #[derive(Debug)]
 struct GatedFile {
     inner: Arc<dyn DiskFile>,
-    /// None if it is no file of the log.
+    /// The gate that syncs must pass, or `None` if this file is not a log segment.
     gate: Option<Arc<Gate>>,
 }
 
@@ -157,7 +157,7 @@ impl DiskFile for GatedFile {
     }
 }
 
-// --- the store on it ---
+// --- A store on the gated disk ---
 
 struct Bench {
     disk: GatedDisk,
@@ -169,7 +169,7 @@ impl Bench {
         let disk = GatedDisk { inner: SimDisk::new(), gate: Arc::default() };
         let options = Options::default().maintenance(maintenance).disk(Arc::new(disk.clone()));
         let store = KvStore::open_with("/store", options).unwrap();
-        // The first write makes the segment; what follows is the usual case.
+        // The first write creates the segment, so that the tests only exercise the common path.
         store.set("first", "1").unwrap();
         Bench { disk, store }
     }
@@ -178,7 +178,7 @@ impl Bench {
         &self.disk.gate
     }
 
-    /// Waits until callers have written so many bytes of keys and values in all.
+    /// Waits until the total size of the keys and values written reaches `bytes`.
     fn wait_for_bytes(&self, bytes: u64) {
         while self.store.stats().user_bytes_written < bytes {
             std::thread::yield_now();
@@ -189,7 +189,7 @@ impl Bench {
         self.store.stats().user_bytes_written
     }
 
-    /// What a power cut would leave.
+    /// Opens the store as it would be recovered after a power failure right now.
     fn after_power_cut(&self) -> KvStore {
         survivors_of(&self.disk)
     }
@@ -200,7 +200,8 @@ fn survivors_of(disk: &GatedDisk) -> KvStore {
     KvStore::open_with("/store", Options::tiny().disk(Arc::new(image))).unwrap()
 }
 
-/// Long enough for a thread that does not wait to be done; too short only makes a test see less.
+/// Sleeps long enough for an unblocked thread to finish. If the sleep is too short, a test may miss
+/// a bug but cannot fail spuriously.
 fn give_time() {
     std::thread::sleep(Duration::from_millis(30));
 }
@@ -223,7 +224,8 @@ fn writers_that_wait_share_one_sync() {
                 bench.gate().set(false);
             });
         }
-        // The sync of the first writer, and one for all who came while it waited.
+        // Each round needs one sync for the first writer, and one for all writers that arrived
+        // during it.
         let syncs = bench.gate().syncs() - before;
         assert!(syncs <= 2 * ROUNDS, "{syncs} syncs for {} writes", ROUNDS * THREADS);
         let store = bench.after_power_cut();
@@ -233,7 +235,8 @@ fn writers_that_wait_share_one_sync() {
     }
 }
 
-/// Several transactions count at one key, which they read with `read`.
+/// Checks that concurrent transactions share a sync when they increment the same key, which they
+/// read with `read`.
 fn share_one_sync(read: fn(&mut Transaction, &Keyspace) -> Result<u8, Error>) {
     let bench = Bench::new(Maintenance::Background);
     let store = &bench.store;
@@ -259,7 +262,7 @@ fn share_one_sync(read: fn(&mut Transaction, &Keyspace) -> Result<u8, Error>) {
         all_appended
     });
     assert!(all_appended, "a transaction waited for the sync of another one");
-    // The sync of the first transaction, and one for all that came while it waited.
+    // Expect one sync for the first transaction, and one for all that arrived during it.
     assert!(bench.gate().syncs() - syncs <= 2);
     assert_eq!(bench.after_power_cut().get("k").unwrap().unwrap(), [THREADS as u8]);
 }
@@ -317,7 +320,8 @@ fn a_transaction_is_not_repeated_until_the_sync_of_a_value_that_has_expired() {
         });
         give_time();
         bench.gate().set(false);
-        // After so slow a sync, the next commit waits for more writers, by the simulated clock.
+        // Keep advancing the simulated clock, because after such a slow sync the next commit waits
+        // for more writers to join.
         while !reader.is_finished() {
             bench.disk.inner.advance(Duration::from_millis(1));
             std::thread::sleep(Duration::from_millis(1));
@@ -325,7 +329,8 @@ fn a_transaction_is_not_repeated_until_the_sync_of_a_value_that_has_expired() {
         assert_eq!(reader.join().unwrap().unwrap(), None);
     });
     assert!(runs.into_inner() <= 2);
-    // A late reader commits nothing. After this quick sync, closing does not wait for the clock.
+    // Force a quick sync, in case the reader started late and committed nothing. Otherwise closing
+    // the store would wait for the simulated clock.
     store.set("last", "").unwrap();
 }
 
@@ -416,7 +421,7 @@ fn a_refusal_waits_for_the_write_it_rests_on() {
         bench.gate().set(false);
     });
     assert!(refused.load(Ordering::SeqCst));
-    // A removal not yet durable is as good a reason.
+    // A result that depends on an unsynced removal must wait for its sync too.
     bench.gate().set(true);
     let start = bench.bytes();
     std::thread::scope(|scope| {
@@ -447,7 +452,8 @@ fn when_the_sync_fails_no_batch_of_its_group_is_acknowledged_or_refused() {
         give_time();
         bench.gate().set(false);
         assert!(written.join().unwrap().unwrap_err().is_outcome_unknown());
-        // It writes nothing, so no event shows that it has begun. If it begins late, it finds the fence.
+        // The declined write appends nothing, so the test cannot wait for it to start. If it starts
+        // late, it finds the store already fenced.
         let error = refused.join().unwrap().unwrap_err();
         assert!(matches!(error, Error::OutcomeUnknown { .. } | Error::Fenced { .. }), "{error}");
         assert!(other.join().unwrap().unwrap_err().is_outcome_unknown());
@@ -472,7 +478,8 @@ fn the_order_of_the_log_is_the_order_of_effects() {
                     let mut batch = WriteBatch::new();
                     batch.set("shared", value.as_str());
                     let version = store.write(&batch).unwrap();
-                    // Acknowledged means applied: a later read sees it or a later one.
+                    // An acknowledged write has been applied, so a later read must see it or a
+                    // newer one.
                     assert!(store.get_entry("shared").unwrap().unwrap().version >= version);
                     newest.lock().unwrap().push((version, value));
                 }

@@ -1,4 +1,5 @@
-//! What was seen expired never comes back, though the store is killed and the clock jumps back.
+//! Tests that a key once observed as expired never reappears, even if the store is killed and the
+//! clock jumps backwards.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,8 @@ fn renames(disk: &SimDisk) -> usize {
     disk.trace().iter().filter(|call| call.kind == CallKind::Rename).count()
 }
 
-/// A store with a key that expires soon, once it has noted in its own time, within two rounds, that something does.
+/// Opens a store, sets a key that expires soon, and waits until background maintenance has
+/// persisted the expiry clock, which takes up to two rounds.
 fn open_with_a_key(disk: &SimDisk) -> KvStore {
     let store = open(disk);
     store.set("lasting", "1").unwrap();

@@ -1,4 +1,5 @@
-//! Stores that are kept as files: every later release must open them.
+//! Compatibility tests with stores checked in as files, which every later release must be able to
+//! open.
 //!
 //! ```text
 //!  fixtures/kvs1/<name>/logs/*.log      stores of KVS1, written by hand
@@ -6,8 +7,9 @@
 //!  fixtures/versions/<n>/expected.txt   what it holds, by keyspace: tag, version, expiry, key, value
 //! ```
 //!
-//! Those with a checkpoint are what a killed process left; the others are backups. Each test works on
-//! a copy. The files are never written again: `make_fixture` adds a directory for a new version.
+//! Fixtures with a checkpoint are the files left by a killed process, and the others are backups.
+//! Each test works on a copy. Existing fixtures are never rewritten; `make_fixture` adds a
+//! directory for each new version.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,7 +25,7 @@ fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
 }
 
-/// A copy that may be changed.
+/// Copies a fixture to a temporary directory that the test may modify.
 fn copy_of(name: &str) -> TempDir {
     let copy = tempfile::tempdir().unwrap();
     copy_directory(&fixture(name).join("logs"), &copy.path().join("logs"));
@@ -48,9 +50,10 @@ fn files(directory: &Path) -> Vec<String> {
     names
 }
 
-// --- KVS1 ---
+// --- The legacy KVS1 format ---
 
-/// Opens a copy of a KVS1 store, again and again, and compares.
+/// Opens a copy of a KVS1 fixture three times, checking its contents and that the original files
+/// are preserved.
 fn check_kvs1(name: &str, expected: &[(&str, &str)]) {
     let copy = copy_of(&format!("kvs1/{name}"));
     let original = fixture(&format!("kvs1/{name}/logs"));
@@ -123,7 +126,7 @@ fn kvs1_with_a_line_that_is_no_command_is_left_alone() {
     let original = fs::read(fixture("kvs1/broken/logs/1.log")).unwrap();
     assert_eq!(fs::read(copy.path().join("logs/1.log")).unwrap(), original);
     assert!(!copy.path().join("kvs1-originals").exists());
-    // Repaired as the error says, it opens.
+    // The store opens once the line named in the error has been fixed.
     let repaired = String::from_utf8(original).unwrap().replace(":2}", ":\"2\"}");
     fs::write(copy.path().join("logs/1.log"), repaired).unwrap();
     assert_eq!(KvStore::open(copy.path()).unwrap().len(), 3);
@@ -156,9 +159,9 @@ fn a_converted_store_keeps_its_folder_and_its_copies_have_that_of_new_stores() {
     }
 }
 
-// --- versions of the manifest ---
+// --- Manifest versions ---
 
-/// The version that this build writes.
+/// The manifest version that this build writes.
 const NEWEST: u8 = 10;
 
 fn line(entry: &Entry) -> String {
@@ -168,7 +171,7 @@ fn line(entry: &Entry) -> String {
     format!("{} {} {expiry} {key} {value}\n", entry.tag.number(), entry.version)
 }
 
-/// The entries of all keyspaces, in the order of their writes.
+/// Formats the entries of all keyspaces, in the order in which they were written.
 fn lines(store: &KvStore) -> String {
     let mut text = String::new();
     for info in store.keyspaces() {
@@ -194,7 +197,7 @@ fn copy_of_version(version: u8) -> TempDir {
     copy
 }
 
-/// Opens a store, and compares it with the fixture of this version.
+/// Opens a store and compares it with the expected contents of the fixture for `version`.
 fn open_and_compare(directory: &Path, version: u8) -> KvStore {
     let expected = fs::read_to_string(fixture(&format!("versions/{version}/expected.txt")));
     let store = KvStore::open_with(directory, Options::tiny()).unwrap();
@@ -251,7 +254,7 @@ fn a_store_of_an_unknown_version_is_refused_untouched() {
     assert!(contents() == before, "the files have changed");
 }
 
-/// Writes the fixture of the newest version. Each lower one has a part of these features.
+/// Writes the fixture for the newest version. Older fixtures use a subset of these features.
 #[test]
 #[ignore = "writes into the source tree"]
 fn make_fixture() {

@@ -1,4 +1,4 @@
-//! Keyspaces as their users see them. The crash test and the model test cover them too.
+//! Tests the public API of keyspaces, which the crash tests and the model test also cover.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -154,7 +154,8 @@ fn names_have_a_limit() {
     }
 }
 
-/// A reader that has seen a part of a batch sees all of it, also in other keyspaces.
+/// Once a reader has seen part of a batch, it must see all of it, including the writes to other
+/// keyspaces.
 #[test]
 fn readers_see_a_batch_in_all_keyspaces_at_once() {
     let hashed = Keyspace::hashed();
@@ -213,7 +214,8 @@ fn a_batch_for_a_keyspace_of_another_store_is_refused() {
     assert!(one.is_empty() && mine.is_empty());
     other.write(&batch).unwrap();
     assert_eq!((other.len(), theirs.len()), (1, 1));
-    // Conditions, too; and no store has the keyspaces of both.
+    // Conditions count too, so a batch that uses keyspaces of both stores is rejected by each of
+    // them.
     batch.clear();
     batch.in_keyspace(&theirs).require("b", Expected::Present).in_keyspace(&mine).set("c", "3");
     assert!(matches!(one.write(&batch), Err(Error::OtherStore)));

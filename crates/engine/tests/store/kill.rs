@@ -1,4 +1,4 @@
-//! A real process, really killed: every acknowledged write must be there.
+//! Kills a real process while it is writing, and checks that every acknowledged write survives.
 //!
 //! ```text
 //!  parent ── starts ──▶ child: threads write, compact, take checkpoints
@@ -7,9 +7,9 @@
 //!  parent ── kill -9 at some moment, opens the store, compares; and again on the same store
 //! ```
 //!
-//! The child is this very program, which knows itself by an environment variable. What the machine
-//! keeps of a dead process is all that it wrote, so this holds for every durability; what only a
-//! power cut takes is the matter of the simulated disk.
+//! The child is this same test binary, configured through environment variables. The operating
+//! system keeps everything that a killed process has written, so the guarantee holds in every
+//! durability mode. Power failures are tested on the simulated disk instead.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -18,18 +18,19 @@ use std::time::Duration;
 
 use aryavarth::{Durability, Error, Keyspace, KvStore, Maintenance, Options, WriteBatch};
 
-/// Names the store's directory to the child.
+/// The environment variable that passes the store's directory to the child.
 const DIRECTORY: &str = "ARYAVARTH_KILL_DIRECTORY";
-/// Gives the child's threads the last counter of each that is known to be done.
+/// The environment variable that passes each thread's last acknowledged counter to the child.
 const STARTS: &str = "ARYAVARTH_KILL_STARTS";
-/// Names the durability to the child.
+/// The environment variable that passes the durability mode to the child.
 const DURABILITY: &str = "ARYAVARTH_KILL_DURABILITY";
-/// Names the keyspace to the child: `default`, or `ordered`.
+/// The environment variable that passes the keyspace name to the child: `default` or `ordered`.
 const KEYSPACE: &str = "ARYAVARTH_KILL_KEYSPACE";
 const THREADS: usize = 4;
-/// Keys a thread writes in turn: no multiple of six, so that each is set and removed by turns.
+/// Number of keys that each thread cycles through. It is not a multiple of the six-step operation
+/// cycle, so every key is both set and removed.
 const KEYS: u64 = 25;
-/// Operations of a batch.
+/// Number of operations in each batch.
 const BATCH: u64 = 5;
 
 fn options(durability: Durability) -> Options {
@@ -48,7 +49,8 @@ fn keyspace(store: &KvStore, name: &str) -> Keyspace {
     }
 }
 
-/// What a counter does: every third writes a batch, some remove, the others set.
+/// The operation performed for a counter value. Every third is a batch, every sixth is a remove,
+/// and the rest are sets.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
     Set,
@@ -83,7 +85,7 @@ fn counter_of(bytes: &[u8]) -> u64 {
     counter
 }
 
-// --- the child ---
+// --- The child process ---
 
 /// The body of the child, which runs until it is killed.
 #[test]
@@ -130,9 +132,9 @@ fn write_for_ever(store: &Keyspace, thread: usize, done: u64) {
     }
 }
 
-// --- the parent ---
+// --- The parent process ---
 
-/// The last counter each of the child's threads said it had done.
+/// The last counter that each of the child's threads reported as acknowledged.
 type Acknowledged = [u64; THREADS];
 
 fn start(directory: &Path, [durability, keyspace]: [&str; 2], done: &Acknowledged) -> Child {
@@ -148,7 +150,7 @@ fn start(directory: &Path, [durability, keyspace]: [&str; 2], done: &Acknowledge
         .unwrap()
 }
 
-/// Reads acknowledgements until there were `count`, kills the child and reads what is left.
+/// Kills the child after `count` acknowledgments, and then reads the rest of its output.
 fn kill_after(mut child: Child, count: u64, acknowledged: &mut Acknowledged) {
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut seen = 0;
@@ -158,26 +160,27 @@ fn kill_after(mut child: Child, count: u64, acknowledged: &mut Acknowledged) {
     }
     child.kill().unwrap();
     child.wait().unwrap();
-    // The last line may be cut; it then was not yet said.
+    // The last line may be truncated, in which case its write does not count as acknowledged.
     for line in lines.map_while(std::result::Result::ok) {
         note(&line, acknowledged);
     }
 }
 
 fn note(line: &str, acknowledged: &mut Acknowledged) -> bool {
-    // The harness leaves its "test child ..." in front of the first.
+    // Search within the line, because the test harness prints "test child ..." before the first
+    // acknowledgment.
     let Some((_, words)) = line.split_once("ack ") else { return false };
     let Some((thread, counter)) = words.split_once(' ') else { return false };
     let (Ok(thread), Ok(counter)) = (thread.parse::<usize>(), counter.parse::<u64>()) else {
         return false;
     };
-    // A cut number is a smaller one.
+    // Take the maximum, because a truncated line yields a smaller number.
     acknowledged[thread] = acknowledged[thread].max(counter);
     true
 }
 
-/// Every acknowledged write is there, of each thread at most the one more that it was at; and
-/// batches are whole.
+/// Checks that every acknowledged write is present, that each thread has at most one further write,
+/// and that batches are atomic.
 fn check(store: &Keyspace, acknowledged: &Acknowledged) {
     for (thread, last) in acknowledged.iter().enumerate() {
         let batch: Vec<_> = (0..BATCH).map(|n| store.get(batch_key(thread, n)).unwrap()).collect();
@@ -216,7 +219,8 @@ fn kill_again_and_again(durability: Durability, names: [&str; 2], rounds: u64) {
         check(&keyspace, &acknowledged);
         let report = store.verify(|_| {}).unwrap();
         assert!(report.is_intact(), "round {round}: {report:?}");
-        // Every other time the next child compacts what the last one left.
+        // Compact only in every other round, so that in the others the next child compacts what the
+        // killed one left.
         if round % 2 == 0 {
             store.compact().unwrap();
             check(&keyspace, &acknowledged);

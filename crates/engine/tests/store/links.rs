@@ -1,4 +1,5 @@
-//! A directory that is a symbolic link, which another user may have created, is refused.
+//! Tests that a directory is rejected if it is a symbolic link, which another user could have
+//! created.
 
 use std::os::unix::fs::{chown, symlink};
 
@@ -47,7 +48,8 @@ fn no_backup_by_root_is_given_to_another_user() {
         assert_eq!(foreign.read_dir().unwrap().count(), 0);
     }
     store.close().unwrap();
-    // The owner of the store can read its data anyway.
+    // A backup into a directory of the store's owner is allowed, because that user can read the
+    // data anyway.
     chown(&source, Some(12_345), None).unwrap();
     chown(source.join("segments"), Some(12_345), None).unwrap();
     KvStore::open(&source).unwrap().backup(&foreign).unwrap();

@@ -1,4 +1,5 @@
-//! A search compares with the keys of neighbouring records, whatever the length of their values.
+//! Tests that key comparisons and partial reads stay cheap and correct for records with very long
+//! values.
 
 use std::sync::Arc;
 
@@ -7,7 +8,8 @@ use aryavarth::{Keyspace, KvStore, Maintenance, Options, ValuePart, WriteBatch};
 
 const LONG: usize = 1 << 20;
 
-/// An ordered keyspace with a long value, and a batch of many keys behind it.
+/// Creates an ordered keyspace with one long value, followed by a batch of many keys that sort
+/// after it.
 fn fill(disk: &SimDisk) -> (KvStore, Keyspace) {
     let options = Options::default().maintenance(Maintenance::Manual).disk(Arc::new(disk.clone()));
     let store = KvStore::open_with("/store", options).unwrap();

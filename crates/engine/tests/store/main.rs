@@ -1,4 +1,4 @@
-//! The store as applications use it.
+//! Integration tests that use the store through its public API, as an application would.
 #![allow(missing_docs, reason = "the names say what is tested")]
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 #![allow(clippy::disallowed_methods, reason = "the tests look at files and clocks from outside")]

@@ -1,4 +1,5 @@
-//! A store that is larger than its memory: the record cache, and reads that refuse to wait.
+//! Tests stores that are larger than their memory budget: the record cache, and reads that must not
+//! block on the disk.
 
 use std::sync::Arc;
 
@@ -6,7 +7,7 @@ use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, Error, Keyspace, KvStore, Maintenance, Misses, Options, Waiting};
 
 const KEYS: usize = 4000;
-/// A fifth of the log.
+/// A memory budget of about one fifth of the log's size.
 const BUDGET: u64 = 400 << 10;
 
 fn key(number: usize) -> String {
@@ -17,7 +18,7 @@ fn value(number: usize) -> Vec<u8> {
     format!("{number:>480}").into_bytes()
 }
 
-/// Every fortieth key: each on a page of its own.
+/// Returns the numbers of the hot keys. Using every fortieth key puts each on a different page.
 fn hot() -> impl Iterator<Item = usize> {
     (0..KEYS).step_by(40)
 }
@@ -27,7 +28,7 @@ fn options(budget: u64) -> Options {
     options.maintenance(Maintenance::Manual).durability(Durability::Os)
 }
 
-/// A store of which no page is in memory.
+/// Creates a filled store with none of its pages in the page cache.
 fn cold_store(budget: u64) -> (SimDisk, KvStore) {
     let disk = SimDisk::new();
     let store = KvStore::open_with("/store", options(budget).disk(Arc::new(disk.clone()))).unwrap();
@@ -37,7 +38,7 @@ fn cold_store(budget: u64) -> (SimDisk, KvStore) {
     (disk, store)
 }
 
-/// Reads the hot keys from a cold page cache. Returns how many reads have waited.
+/// Reads the hot keys with a cold page cache and returns how many reads had to wait for the disk.
 fn waits_for_hot(disk: &SimDisk, store: &KvStore) -> u64 {
     disk.evict_pages();
     let before = disk.cold_reads();
@@ -122,7 +123,8 @@ fn a_corrupt_record_is_not_cached() {
     assert_eq!(store.stats().cached_records, 0);
 }
 
-/// Repeats `read` as a server does. Returns its result, and the number of fetches.
+/// Runs `read` without blocking, fetching missing records and retrying as the server does. Returns
+/// the result and the number of fetches.
 fn without_waiting<T>(
     (disk, store): (&SimDisk, &KvStore),
     read: impl Fn() -> aryavarth::Result<T>,

@@ -1,4 +1,5 @@
-//! The store against a map: random operations on few keys, after each of which both must agree.
+//! A model-based test that applies random operations to both the store and an in-memory map, which
+//! must agree after every step.
 //!
 //! ```text
 //!            ┌─▶ KvStore on a disk  ─┐
@@ -6,10 +7,10 @@
 //!            └─▶ Reference (a map)  ─┘
 //! ```
 //!
-//! The few keys collide all the time, and segments are as small as they may be, so that rotation,
-//! compaction, checkpoints and recovery are met with every kind of record. Most runs are on the
-//! simulated disk, where time stands still until an operation moves it and a process can be killed
-//! for nothing; some are on the real one.
+//! A small set of keys is overwritten constantly and segments are as small as possible, so that
+//! rotation, compaction, checkpoints and recovery encounter every kind of record. Most runs use the
+//! simulated disk, where time only advances on request and killing a process is cheap. A few use
+//! the real disk.
 
 mod harness;
 mod operation;
@@ -44,7 +45,7 @@ fn reads() -> impl Strategy<Value = Reads> {
 
 fn setup() -> impl Strategy<Value = Setup> {
     let segment_size = prop_oneof![Just(4u64 << 10), Just(64 << 10)];
-    // With the smaller budgets, the record cache has a few records.
+    // The small budgets leave room for only a few records in the record cache.
     let memory_budget = prop_oneof![2 => Just(u64::MAX), 1 => Just(1 << 10), 1 => Just(8 << 10)];
     let compression = prop_oneof![Just(Compression::Auto), Just(Compression::Always)];
     (durability(), maintenance(), reads(), segment_size, memory_budget, compression).prop_map(
@@ -64,7 +65,8 @@ fn runner(cases: u32) -> TestRunner {
     let mut config = Config { failure_persistence: None, ..Config::default() };
     // The default generator is slow without optimisation.
     config.rng_algorithm = RngAlgorithm::XorShift;
-    // The usual variable asks for more (or fewer) than every run of the tests can afford.
+    // Let the standard `PROPTEST_CASES` variable override the number of cases used in routine test
+    // runs.
     if std::env::var_os("PROPTEST_CASES").is_none() {
         config.cases = cases;
     }
@@ -102,7 +104,8 @@ fn agrees_with_a_map_on_the_real_disk() {
     run(|_| Machine::real(), |setup| setup, 15, 60);
 }
 
-/// In the other runs, an expiry or a cleared keyspace soon makes the live bytes unknown.
+/// Checks live-byte accounting with a restricted set of operations, because in the other tests an
+/// expiry or a cleared keyspace soon makes the expected count unknown.
 #[test]
 fn counts_the_live_bytes_of_compressed_values() {
     let operations = prop::collection::vec(operation::countable_operation(), 60);

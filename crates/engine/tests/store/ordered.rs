@@ -1,4 +1,4 @@
-//! Ordered keyspaces as their users see them. The model test and the crash tests cover them too.
+//! Tests the public API of ordered keyspaces, which the model test and the crash tests also cover.
 
 mod ranges;
 #[path = "ordered/removal.rs"]
@@ -31,12 +31,13 @@ fn number(entry: Result<Entry, Error>) -> usize {
     String::from_utf8(entry.unwrap().key).unwrap().parse().unwrap()
 }
 
-/// A store with 3000 keys, of which every third has expired.
+/// Creates a store with 3000 keys, of which every third has expired. Also returns the numbers of
+/// the live keys.
 fn filled(disk: &SimDisk) -> (KvStore, Vec<usize>) {
     let store = open(disk);
     let events = ordered(&store);
     for at in 0..3000 {
-        // Not in order.
+        // Insert the keys in a scrambled order.
         let at = at * 1009 % 3000;
         let options = SetOptions::new();
         let options =
@@ -90,7 +91,8 @@ fn each_popped_entry_belongs_to_one_thread() {
     assert!(jobs.is_empty() && jobs.pop_last().unwrap().is_none());
 }
 
-/// The keys share more than the index stores of them, so it has to compare records.
+/// The keys share a longer prefix than the index stores, so lookups have to read records to compare
+/// them.
 #[test]
 fn a_corrupt_record_affects_no_other_key() {
     let disk = SimDisk::new();
@@ -126,7 +128,8 @@ fn a_corrupt_record_affects_no_other_key() {
     assert!(matches!(first(70, 72), Err(Error::Corrupt { .. })));
     assert_eq!(first(69, 71).unwrap(), Some(key(69).into_bytes()));
     assert_eq!(first(71, 72).unwrap(), Some(key(71).into_bytes()));
-    // Its place is next to the corrupt record, or behind it.
+    // This key sorts next to the corrupt record, so its position cannot be determined without
+    // reading that record.
     let next = key(70) + "next";
     assert!(matches!(events.set(&next, "new"), Err(Error::Corrupt { .. })));
     assert!(store.failure().is_none());
@@ -136,8 +139,8 @@ fn a_corrupt_record_affects_no_other_key() {
     assert_eq!(events.len(), 151);
 }
 
-/// The batches have more changes than the store searches at the same time, in two keyspaces. Each
-/// replaces and removes some keys of earlier batches, and some keys twice.
+/// The batches span two keyspaces and contain more changes than the store looks up in one pass.
+/// Each overwrites and removes keys from earlier batches, and writes some keys twice.
 #[test]
 fn long_batches_change_the_right_keys() {
     for durability in [Durability::Always, Durability::Os] {
@@ -194,7 +197,7 @@ fn a_replicated_log_writes_to_an_ordered_keyspace() {
     let expected = || (1..50).step_by(2);
     assert!(events.iter().map(self::number).eq(expected()));
     store.sync().unwrap();
-    // A snapshot for another replica.
+    // Scan the shard as when sending a snapshot to another replica.
     let mut scan = store.begin_shard_scan(ShardId(3)..=ShardId(3), Sequence(u64::MAX)).unwrap();
     let mut sent = Vec::new();
     let mut show = |entry: EntryRef<'_>| sent.push((entry.keyspace, entry.key.to_vec()));

@@ -1,4 +1,5 @@
-//! A panic in a thread that works for others: the store refuses writes from then on, and no caller hangs.
+//! Tests panics in a thread that works on behalf of other callers. The store must reject all
+//! further writes, and no caller may hang.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
@@ -19,7 +20,7 @@ fn open(disk: &PanickingDisk, durability: Durability) -> KvStore {
     KvStore::open_with(DIRECTORY, options).unwrap()
 }
 
-/// Writes on a thread of its own; returns the outcome.
+/// Writes `key` on a new thread called `name`, and returns a receiver for the result.
 fn write(store: &KvStore, name: &str, key: &'static str) -> Receiver<Result<()>> {
     let store = store.clone();
     let (sender, outcome) = mpsc::channel();
@@ -28,7 +29,7 @@ fn write(store: &KvStore, name: &str, key: &'static str) -> Receiver<Result<()>>
     outcome
 }
 
-/// Writes until that is refused, and says with what.
+/// Keeps writing until a write is rejected, and returns the error.
 fn refusal(store: &KvStore) -> Error {
     eventually_some("a write is refused", || {
         write(store, "writer", "later").recv_timeout(TIMEOUT).expect("a write hangs").err()
@@ -100,7 +101,8 @@ fn writers_do_not_hang_on_one_that_panics_while_it_commits_for_them() {
             Err(mpsc::RecvTimeoutError::Timeout) => panic!("writer {number} hangs"),
         }
     }
-    // No other thread can sync this.
+    // Write once more with no other writer running, so that the panicking thread has to perform the
+    // sync itself.
     let _ = write(&store, "unlucky", "key").recv_timeout(TIMEOUT);
     check_after_panic(&disk, store, "unlucky");
 }

@@ -1,4 +1,5 @@
-//! A store that is opened read-only: all of it can be read, and nothing in its directory changes.
+//! Tests that a store opened read-only can be read completely and that nothing in its directory
+//! changes.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
@@ -21,7 +22,8 @@ fn reading(disk: &SimDisk) -> Options {
     writing(disk).access(StoreAccess::ReadOnly)
 }
 
-/// A store with several segments, a checkpoint, and writes that were never synced. The last is a batch.
+/// Creates a store with several segments, a checkpoint, and unsynced writes, the last of which is a
+/// batch.
 fn written() -> SimDisk {
     let disk = SimDisk::with_seed(1);
     let store = KvStore::open_with(STORE, writing(&disk)).unwrap();
@@ -36,7 +38,7 @@ fn written() -> SimDisk {
     let mut batch = WriteBatch::new();
     batch.set("one", "1").set("two", "2").remove("key 9");
     store.write(&batch).unwrap();
-    // Killed: nothing is closed, and the image is taken of what stands there now.
+    // Take the image while the store is still open, as if its process had been killed.
     let killed = disk.crashed_image(CrashPlan::KillProcess);
     drop(store);
     killed
@@ -120,7 +122,7 @@ fn a_backup_of_it_is_a_store() {
     let of_store = files(&disk).into_iter().filter(|(path, _)| path.starts_with(STORE));
     assert!(of_store.eq(before));
     assert!(verify_directory("/backup", &writing(&disk), |_| ()).unwrap().is_intact());
-    // The backup has no lock file yet, and needs none.
+    // The backup has no lock file yet, and opening it read-only does not need one.
     let copy = KvStore::open_with("/backup", reading(&disk)).unwrap();
     assert_eq!(entries(&copy), found);
     copy.close().unwrap();
@@ -147,7 +149,7 @@ fn what_is_no_store_yet_is_not_made_one() {
     assert_eq!(KvStore::open_with(STORE, writing(&disk)).unwrap().len(), 1);
 }
 
-/// Readers share a store, and a writer has it alone.
+/// Checks that several readers can open a store concurrently, while a writer has exclusive access.
 fn readers_share(directory: &Path, options: &Options) {
     let reading = options.clone().access(StoreAccess::ReadOnly);
     let store = KvStore::open_with(directory, options.clone()).unwrap();

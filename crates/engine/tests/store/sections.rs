@@ -1,4 +1,5 @@
-//! A scan of some sections reads about their records, and misses none.
+//! Tests that a scan restricted to some sections of the keyspace finds all of their records while
+//! reading little else.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -9,13 +10,13 @@ use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CrashPlan, Random, SimDisk};
 use aryavarth::{Durability, Error, KvStore, Options, Result, ScanStatus, Sequence, ShardId};
 
-/// One in sixteen keys.
+/// The sections to scan, which contain one sixteenth of the keys.
 const WANTED: Range<u16> = 32..48;
 const KEYS: u32 = 40_000;
 
 type Keys = BTreeSet<Vec<u8>>;
 
-/// Keys that follow each other are in distant sections.
+/// Returns the key for `number`, such that consecutive numbers fall into distant sections.
 fn key(number: u32) -> Vec<u8> {
     (number * 101).to_le_bytes().to_vec()
 }
@@ -31,7 +32,7 @@ fn open(disk: &SimDisk, segment_size: u64) -> KvStore {
     store
 }
 
-/// A store whose log is indexed.
+/// Creates a filled store whose section indexes have been built.
 fn filled(disk: &SimDisk) -> KvStore {
     let store = open(disk, 1 << 20);
     (0..KEYS).for_each(|number| store.set(key(number), format!("{number:>200}.")).unwrap());
@@ -65,7 +66,8 @@ fn files(disk: &SimDisk, ending: &str) -> Vec<PathBuf> {
     paths.filter(|path| path.extension().is_some_and(|it| it == ending)).collect()
 }
 
-/// Asserts that a scan is complete, and that `bytes` grows by less than a part of the log.
+/// Asserts that a scan finds all `expected` keys, and that the counter `bytes` grows by less than
+/// the log size divided by `part`.
 #[track_caller]
 fn assert_reads(store: &KvStore, expected: &Keys, bytes: impl Fn() -> u64, part: u64) {
     let before = bytes();
@@ -83,7 +85,7 @@ fn a_scan_reads_its_share_of_the_log_also_after_a_restart() {
     let keys = expected(&store);
     assert_reads(&store, &keys, || disk.bytes_read(), 14);
     store.close().unwrap();
-    // The open segment is indexed again.
+    // Allow more reads after a restart, because the open segment has to be indexed again.
     assert_reads(&open(&disk, 1 << 20), &keys, || disk.bytes_read(), 5);
 }
 

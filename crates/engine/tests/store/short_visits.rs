@@ -1,4 +1,5 @@
-//! A store that is opened for each single write, as by the command line, stays small and opens fast.
+//! Tests that a store stays small and opens quickly even if it is reopened for every write, as the
+//! command-line tool does.
 
 use std::path::Path;
 
@@ -35,7 +36,7 @@ fn a_value_that_is_replaced_again_and_again_takes_little_space() {
 fn what_many_visits_wrote_is_replayed_once() {
     let scratch = tempfile::tempdir().unwrap();
     for number in 0..40_u8 {
-        // Too little for a checkpoint at each close.
+        // Each write is too small on its own to trigger a checkpoint when the store closes.
         visit(scratch.path(), |store| store.set([number], vec![number; 1 << 20]).unwrap());
     }
     let store = KvStore::open(scratch.path()).unwrap();

@@ -1,6 +1,6 @@
-//! Snapshots beside writers, and the limits after which they end.
+//! Tests snapshots with concurrent writers, and the resource limits that invalidate a snapshot.
 
-// The tests measure times of the real machine.
+// These tests measure time with the real clock.
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ fn open(disk: &SimDisk, options: Options) -> KvStore {
     KvStore::open_with("/store", options.disk(Arc::new(disk.clone()))).unwrap()
 }
 
-/// Writes several segments of records that are replaced at once, and compacts them.
+/// Fills several segments with records that are immediately overwritten, and compacts them.
 fn churn(store: &KvStore) {
     for number in 0..30_u8 {
         store.set("churn", [number; LONG]).unwrap();
@@ -53,7 +53,8 @@ fn an_export_has_the_keys_and_values_of_its_beginning() {
     }
 }
 
-/// A writer replaces keys by others, also while the export collects their places.
+/// A concurrent writer keeps replacing keys with new ones, including while the export is collecting
+/// their locations.
 #[test]
 fn an_export_beside_a_writer_has_whole_batches() {
     const KEYS: u64 = 2000;
@@ -76,8 +77,8 @@ fn an_export_beside_a_writer_has_whole_batches() {
     });
 }
 
-/// One thread moves amounts between keys of a hashed and an ordered keyspace. Their sum is the same
-/// at every moment.
+/// A writer transfers amounts between a hashed and an ordered keyspace. Every snapshot must see the
+/// same total.
 #[test]
 fn a_snapshot_has_whole_batches_of_all_keyspaces() {
     const KEYS: u64 = 50;
@@ -119,7 +120,7 @@ fn a_snapshot_has_whole_batches_of_all_keyspaces() {
     });
 }
 
-/// The fastest of many attempts, because other tests run at the same time.
+/// Compares the fastest of many attempts, because concurrently running tests disturb the timing.
 #[test]
 fn a_snapshot_begins_as_quickly_whatever_the_number_of_keys() {
     let store = KvStore::in_memory().unwrap();
@@ -205,7 +206,7 @@ fn snapshots_end_when_too_many_keys_have_changed() {
     let store = open(&SimDisk::new(), Options::tiny().snapshot_memory(10_000));
     store.set("key", "old").unwrap();
     let snapshot = store.snapshot().unwrap();
-    // The same key counts once.
+    // Repeated writes to the same key count only once towards the limit.
     (0..500).for_each(|_| store.set("other", "").unwrap());
     assert!(!has_ended(&snapshot, &store));
     (0..500).for_each(|number| store.set(format!("{number}"), "").unwrap());
@@ -258,7 +259,7 @@ fn cleared_and_dropped_keyspaces_stay_in_a_snapshot() {
         assert_eq!(snapshot.get(&keyspace, "new").unwrap(), None);
         let entries: Vec<_> = later.iter(&keyspace).map(|entry| entry.unwrap().value).collect();
         assert_eq!(entries, [b"newer"]);
-        // The new keyspace did not exist.
+        // The recreated keyspace did not exist when the snapshot was taken, so it appears empty.
         assert_eq!((snapshot.get(&next, "key").unwrap(), snapshot.iter(&next).count()), (None, 0));
         store.drop_keyspace("some").unwrap();
     }

@@ -1,4 +1,4 @@
-//! The tags that an application stores with its values.
+//! Tests the tags that an application can store with its values.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,7 +68,8 @@ fn a_new_value_does_not_inherit_the_tag() {
     assert_eq!(["a", "b", "c"].map(|key| tag(&store, key)), [Some(ValueTag::PLAIN); 3]);
 }
 
-/// Only the deadline of a large value is written again.
+/// Changing the deadline of a large value writes a record without the value, which must still carry
+/// its tag.
 #[test]
 fn a_deadline_has_the_tag_of_its_value() {
     let disk = SimDisk::new();
@@ -84,7 +85,7 @@ fn a_deadline_has_the_tag_of_its_value() {
     };
     store.expire_in("film", DAY).unwrap();
     check(&store, HASH);
-    // The same bytes as a value of another type.
+    // Write the same bytes again with a different tag.
     let mut batch = WriteBatch::new();
     let effect = Effect::Set { value: &value, tag: LIST, expires_at: None };
     store.write(batch.push(b"film", effect)).unwrap();

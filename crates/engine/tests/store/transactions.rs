@@ -1,7 +1,7 @@
-//! Transactions of several threads: none is lost, none sees half of another, and each has an effect
-//! as if it ran alone.
+//! Tests that concurrent transactions are serializable: no update is lost, none sees part of
+//! another, and each behaves as if it ran alone.
 
-// The tests measure times of the real machine.
+// These tests measure time with the real clock.
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ mod turns;
 
 const THREADS: u64 = 4;
 
-/// Runs `test` with writes that are synced, and with those that are not.
+/// Runs `test` once on a store that syncs every write and once on a store that does not.
 fn with_stores(test: impl Fn(&KvStore)) {
     for durability in [Durability::Always, Durability::Os] {
         let directory = tempfile::tempdir().unwrap();
@@ -25,7 +25,8 @@ fn with_stores(test: impl Fn(&KvStore)) {
     }
 }
 
-/// Writes while the closure of a transaction runs.
+/// Runs `write` on another thread and waits for it, so that a test can write while a transaction's
+/// closure is running.
 pub fn on_other_thread<T: Send>(write: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| scope.spawn(write).join().unwrap())
 }
@@ -34,7 +35,7 @@ fn number(value: Option<Vec<u8>>) -> Option<u64> {
     value.map(|bytes| u64::from_le_bytes(bytes.try_into().unwrap()))
 }
 
-/// A request as a transaction that reads the key and writes it.
+/// Executes `request` as a read-modify-write transaction on `key`.
 fn run(store: &KvStore, keyspace: &Keyspace, key: u64, request: Request) -> Answer {
     let done: Result<Answer> = store.transaction(|tx| {
         let value = number(tx.get(keyspace, [key as u8])?);
@@ -85,7 +86,8 @@ fn transactions_on_single_keys_are_linearizable() {
     });
 }
 
-/// Amounts move between keys of two keyspaces. Every transaction and snapshot sees the same sum.
+/// Transactions transfer amounts between keys in two keyspaces. Every transaction and snapshot must
+/// see the same total.
 #[test]
 fn transactions_over_several_keyspaces_keep_the_sum() {
     const KEYS: u64 = 6;
@@ -110,7 +112,8 @@ fn transactions_over_several_keyspaces_keep_the_sum() {
                             let from = random.u64(..KEYS);
                             let to = random.u64(..KEYS);
                             let moved: Result<()> = store.transaction(|tx| {
-                                // The sum is right even in a run that will be repeated.
+                                // The total must be correct even in an attempt that will conflict
+                                // and be retried.
                                 assert_eq!(sum(tx)?, KEYS * 100);
                                 let left = number(tx.get(keyspace(from), [from as u8])?).unwrap();
                                 let moved = left.min(7);
@@ -137,7 +140,8 @@ fn transactions_over_several_keyspaces_keep_the_sum() {
     });
 }
 
-/// Each transaction reads what the other one writes. One after the other, only one would write.
+/// Each of two transactions writes only if the other's key is absent. In any serial order, exactly
+/// one of them writes.
 #[test]
 fn there_is_no_write_skew() {
     with_stores(|store| {
@@ -166,7 +170,8 @@ fn there_is_no_write_skew() {
     });
 }
 
-/// Each transaction adds the number after the last one. So a missed key would be written twice.
+/// Each transaction counts the keys and inserts the next number, so missing a concurrent insert
+/// would write the same key twice.
 #[test]
 fn a_range_has_no_phantoms() {
     const ADDED: u64 = 50;
@@ -182,7 +187,7 @@ fn a_range_has_no_phantoms() {
                         let added: Result<()> = store.transaction(|tx| {
                             runs.fetch_add(1, Ordering::Relaxed);
                             let next = tx.range(ordered, ..)?.count() as u64;
-                            // Writes of the transaction are part of what it reads.
+                            // A transaction's reads must include its own writes.
                             tx.set(ordered, next.to_be_bytes(), [thread as u8])?;
                             assert_eq!(tx.range(ordered, ..)?.count() as u64, next + 1);
                             Ok(())
@@ -269,7 +274,7 @@ fn keys_expire_for_transactions_too() {
     let is_free = store.transaction(|tx| {
         runs += 1;
         let is_free = !tx.contains(&store, "lock")?;
-        // It expires before the first run ends.
+        // Make the key expire before the first attempt finishes.
         disk.advance(Duration::from_millis(200));
         Ok::<_, Error>(is_free)
     });
@@ -317,7 +322,7 @@ fn a_change_of_the_wall_clock_does_not_hide_the_expiry_of_a_key_of_a_range() {
         if held > 0 {
             let before = deadline();
             disk.set_wall_clock(UnixMillis(store.now().0 - 3_600_000));
-            // The maintenance thread notices the change.
+            // Wait until the maintenance thread has noticed the clock change.
             while deadline() == before {
                 disk.advance(Duration::from_millis(10));
                 std::thread::sleep(Duration::from_millis(10));
@@ -336,7 +341,7 @@ fn a_full_disk_is_reported_although_it_ends_the_snapshot() {
     let store = KvStore::open_with("/store", Options::tiny().disk(Arc::new(disk.clone()))).unwrap();
     let keyspace = store.keyspace("ordered", Keyspace::ordered()).unwrap();
     (0..2000_u32).for_each(|key| keyspace.set([key.to_be_bytes(); 25].concat(), "").unwrap());
-    // Other programs take all space that the store frees, also that of its reserve.
+    // Simulate other programs taking all the space that the store frees, including its reserve.
     disk.set_capacity(0);
     let refused = (1..2000_u32).find_map(|key| {
         store.transaction(|tx| tx.remove_range(&keyspace, ..key.to_be_bytes())).err()
@@ -405,7 +410,7 @@ fn a_transaction_whose_snapshot_always_ends_is_not_repeated_for_long() {
     let store = KvStore::open_with("/store", Options::tiny().disk(Arc::new(disk.clone()))).unwrap();
     let endless = store.transaction(|tx| {
         disk.advance(Duration::from_secs(7200));
-        // Checks the time limit of all snapshots.
+        // Taking a new snapshot enforces the time limit on all existing ones.
         drop(store.snapshot()?);
         tx.get(&store, "a")
     });
@@ -417,7 +422,7 @@ fn a_range_is_read_from_both_ends() {
     let store = KvStore::in_memory().unwrap();
     let keyspace = store.keyspace("ordered", Keyspace::ordered()).unwrap();
     ["b", "c", "e", "f", "h"].iter().for_each(|key| keyspace.set(key, "-").unwrap());
-    // Each bit says from which end the next entry is taken.
+    // Each bit of `ends` selects the end from which the next entry is taken.
     for ends in 0..1 << 7 {
         let read = store.transaction(|tx| {
             ["a", "d", "e", "i"].iter().try_for_each(|key| tx.set(&keyspace, key, "+"))?;
@@ -434,7 +439,7 @@ fn a_range_is_read_from_both_ends() {
             let all = front.into_iter().chain(back.into_iter().rev());
             let text: Vec<u8> = all.flat_map(|(key, value)| [key, value].concat()).collect();
             assert_eq!(text, b"a+b-d+e+f-i+", "{ends:b}");
-            // Nothing is written.
+            // Abort the transaction so that nothing is written.
             Err::<(), _>(Error::Closed)
         });
         assert!(matches!(read, Err(Error::Closed)));

@@ -1,4 +1,4 @@
-//! The recorded types of keyspaces, numbers as values, and typed ranges.
+//! Tests typed keyspaces: their recorded types, the encoding of numeric values, and typed ranges.
 
 use std::fmt::Debug;
 use std::sync::Arc;

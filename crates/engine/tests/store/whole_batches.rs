@@ -1,8 +1,9 @@
-//! A batch becomes visible at one moment: a reader that has seen a part of it sees all of it from then on.
+//! Tests that a batch becomes visible atomically: once a reader has seen part of it, all later
+//! reads see all of it.
 //!
-//! One thread writes the states 1, 2, 3, … each as one batch. In an even state every key has the
-//! state's number as its value, in an odd one no key exists. So each read shows a reader the earliest
-//! state that the store can be in, and a later read must not show an earlier one.
+//! One thread writes the states 1, 2, 3, … with one batch each. In an even state every key holds
+//! the state's number, and in an odd state no key exists. Each read therefore gives a lower bound
+//! on the store's current state, and no later read may show an earlier one.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -22,7 +23,7 @@ fn batch(state: u64) -> WriteBatch {
     let mut batch = WriteBatch::new();
     for number in 0..KEYS {
         match state.is_multiple_of(2) {
-            // The first of two operations on a key is never seen.
+            // When a batch writes a key twice, the first operation must never be visible.
             true if number % 5 == 0 => batch.remove(key(number)).set(key(number), text(state)),
             true => batch.set(key(number), text(state)),
             false => batch.remove(key(number)),
@@ -35,7 +36,7 @@ fn text(state: u64) -> String {
     state.to_string()
 }
 
-/// What a reader knows of the state.
+/// The earliest state that the store can be in, given what one reader has seen.
 #[derive(Default)]
 struct Known {
     earliest: u64,
@@ -49,13 +50,14 @@ impl Known {
                 assert!(state >= earliest, "{what}: state {state} after state {earliest} was seen");
                 self.earliest = state;
             }
-            // The next odd state.
+            // A missing key means that the store has reached an odd state.
             None => self.earliest |= 1,
         }
     }
 }
 
-/// Reads keys one after the other, in both directions, and counts them.
+/// Repeatedly reads all keys in both directions and checks the key count, asserting that the state
+/// never goes backwards.
 fn read(store: &KvStore, over: &AtomicBool) {
     let mut known = Known::default();
     while !over.load(Ordering::Relaxed) {
@@ -76,7 +78,7 @@ fn read(store: &KvStore, over: &AtomicBool) {
     }
 }
 
-/// Has `write` write one state after the other while others read and compact.
+/// Calls `write` for each successive state while other threads read and compact the store.
 fn check(store: &KvStore, states: u64, mut write: impl FnMut(u64, &WriteBatch)) {
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -155,7 +157,7 @@ fn reads_in_a_row_see_whole_entries_of_a_replicated_log() {
     check(&store, 4_000, |state, batch| {
         let id = EntryId { term: Term(1), index: EntryIndex(state - 1) };
         log.append(&[NewEntry { id, payload: Payload::Effects(batch) }]).unwrap();
-        // Several are applied in one call.
+        // Apply several entries in a single call.
         if state % 4 == 0 {
             log.apply(id.index).unwrap();
         }

@@ -1,10 +1,11 @@
-//! Reads many records into memory, in the order of their places and with few requests.
+//! Reads many records into memory in offset order, coalescing nearby records into a single disk
+//! request.
 //!
 //! ```text
 //!  segment   [ ··▪▪▪·▪▪·········▪▪▪▪·· ]      two requests
 //! ```
 //!
-//! It does not use the mapping, which would wait for the disk once for each page.
+//! The memory mapping is not used, because it would wait for the disk separately for each page.
 
 use std::sync::Arc;
 
@@ -20,36 +21,39 @@ use crate::options::Options;
 use crate::record::{Header, Record};
 use crate::throttle::Throttle;
 
-/// Maximum of the bytes of all records.
+/// Maximum total size in bytes of the records in a batch.
 const CAPACITY: u64 = 16 << 20;
-/// The records of one request start within so many bytes.
+/// All records fetched by one disk request start within a span of this many bytes.
 const SPAN: u64 = 512 << 10;
-/// Bytes that a request reads for its last record, whose length is not known yet.
+/// Number of bytes read speculatively for the last record of a request, whose length is not yet
+/// known.
 const LAST_RECORD: u64 = 4 << 10;
-/// Records are read together if they start within this part of the cost of a request.
+/// Two records are read together if their distance is at most the request cost divided by this
+/// value.
 const PART_OF_REQUEST: u64 = 4;
 
-/// Checked records, as they are encoded in their segments.
+/// A batch of records in their on-disk encoding, with verified checksums.
 pub(super) struct Batch {
-    /// A mapping of its own, as the allocator would keep a block of this size.
+    /// An anonymous mapping that holds the records. The heap is avoided because the allocator would
+    /// retain a block of this size.
     memory: MmapMut,
     length: usize,
-    /// The start of each record in the memory, in the order in which they were asked for.
+    /// The offset of each record in `memory`, in the order in which the records were requested.
     starts: Vec<Option<u32>>,
 }
 
 impl Batch {
-    /// Bytes of records that a batch holds. Any single record that is gathered fits.
+    /// Returns the capacity of a batch in bytes, which is enough for any single record that
+    /// defragmentation copies.
     pub(super) fn capacity(options: &Options) -> usize {
         options.segment_size.min(CAPACITY).min(options.buffer_size) as usize
     }
 
-    /// Reads the records at `locations`, which are in `sources`. `None` if they do not fit. Omits
-    /// those that are corrupt or unreadable, and those that are so long that they gain nothing from
-    /// neighbours.
+    /// Reads the records at `locations` from `sources`, or returns `None` if they do not fit in one
+    /// batch. Skips records that are corrupt, unreadable, or too large to benefit from locality.
     ///
     /// # Errors
-    /// [`Error::Io`] if there is no memory, or a file cannot be opened.
+    /// Returns [`Error::Io`] if memory cannot be allocated or a file cannot be opened.
     pub(super) fn read(
         compactor: &Compactor,
         sources: &[Arc<Segment>],
@@ -89,7 +93,7 @@ impl Batch {
         Ok(Some(batch))
     }
 
-    /// Adds records that are close to each other. Returns whether they fit.
+    /// Reads a group of nearby records into the batch. Returns whether they all fit.
     fn add(
         &mut self,
         source: &Segment,
@@ -100,7 +104,8 @@ impl Batch {
         let file = source.file();
         let mut read = |start: u64, end: u64| {
             let length = end.min(source.end()).saturating_sub(start);
-            // So the budget also limits the requests, and leaves most of them to clients.
+            // Charge an uncached read at least the cost of one request, so that the budget also
+            // limits IOPS and leaves most of them to clients.
             let is_cold = !file.is_resident(start, length as usize);
             throttle.spend(if is_cold { length.max(request) } else { length });
             file.read_copy(start, length as usize).map_err(|error| source.read_error(start, error))
@@ -135,12 +140,13 @@ impl Batch {
         Ok(true)
     }
 
-    /// Bytes of all records.
+    /// Returns the total size in bytes of the records in the batch.
     pub(super) fn length(&self) -> usize {
         self.length
     }
 
-    /// The record of the location with this position. `None` if it was omitted.
+    /// Returns the record for the requested location at index `number`, or `None` if it was
+    /// skipped.
     pub(super) fn record(&self, number: usize) -> Option<Record<'_>> {
         let bytes = &self.memory[self.starts[number]? as usize..];
         Some(Header::decode(bytes).expect("it was checked").view(bytes).without_decompression())

@@ -1,7 +1,8 @@
-//! Copies the current records of some sorted segments in the order of the trees.
+//! Merges sorted segments by copying their live records in key order.
 //!
-//! Each step takes the next locations in these segments from a tree, reads their records as one
-//! [`Batch`], and copies them. The sources are sorted, so a step reads one piece of each run.
+//! Each step walks an ordered index to find the next records in the source segments, reads them as
+//! one [`Batch`], and copies them. Because the sources are sorted, a step reads one contiguous
+//! piece of each run.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -21,25 +22,27 @@ use crate::ordered::{Cut, Tree};
 use crate::reclaim::pin;
 use crate::throttle::Throttle;
 
-/// Maximum number of records in a step.
+/// Maximum number of records copied in one merge step.
 const MOST_RECORDS: usize = 1 << 17;
-/// The length that the first step expects of a record, in bytes.
+/// Assumed record size in bytes, used to size the first merge step.
 const EXPECTED_LENGTH: usize = 256;
-/// Number of index entries that are read while the thread is pinned.
+/// Number of index entries read under a single epoch pin.
 const ENTRIES_AT_ONCE: usize = 1 << 14;
-/// A step ends after it has looked at so many index entries.
+/// Maximum number of index entries examined in one merge step.
 const MOST_ENTRIES: u64 = 1 << 26;
 
 /// A merge in progress.
 pub(super) struct Merge {
     sources: Vec<SegmentId>,
-    /// The keyspace that is being merged, or an earlier number. Wider than the numbers of keyspaces.
+    /// A lower bound on the number of the keyspace being merged. The type is wider than a keyspace
+    /// number so that it can advance past the last one.
     keyspace: u32,
-    /// The rank at which the next step begins.
+    /// The position in key order at which the next step begins.
     rank: u64,
-    /// The key before that rank, if it is known. Unlike the rank, it is not shifted by writes.
+    /// The key that precedes `rank`, if known. Unlike the rank, it is not shifted by concurrent
+    /// writes.
     last_key: Option<Vec<u8>>,
-    /// Number of records that probably fit into a batch.
+    /// Estimated number of records that fit in a batch.
     records: usize,
 }
 
@@ -49,17 +52,18 @@ impl Merge {
         Merge { sources, keyspace: 0, rank: 0, last_key: None, records }
     }
 
-    /// Copies the next records and syncs them. Continues with their bytes, or breaks at the end.
+    /// Copies and syncs the next batch of records. Returns `Continue` with the number of bytes
+    /// copied, or `Break` once the merge is complete.
     ///
     /// # Errors
-    /// Those of writing the output. Records that cannot be read stay where they are.
+    /// Fails if the output cannot be written. Unreadable records are left where they are.
     pub(super) fn step(
         &mut self,
         compactor: &Compactor,
         survivors: &mut Survivors,
         throttle: &mut Throttle<'_>,
     ) -> Result<ControlFlow<(), u64>> {
-        // Compaction may have removed some since the last step.
+        // Compaction may have removed some of the source segments since the last step.
         let sources = self.sources.iter().filter_map(|id| compactor.segments.by_id(*id));
         let sources: Vec<_> = sources.filter(|segment| may_gather(compactor, segment)).collect();
         let keyspaces = compactor.contents.keyspaces.all();
@@ -94,7 +98,8 @@ impl Merge {
         }
         drop(batch);
         if copied > 0 {
-            // Pages that are not written yet take memory that the operating system cannot reuse.
+            // Sync after each step, because the operating system cannot reuse the memory of dirty
+            // pages.
             survivors.make_durable(compactor)?;
         }
         Ok(ControlFlow::Continue(copied))
@@ -104,8 +109,9 @@ impl Merge {
         (self.keyspace, self.rank, self.last_key) = (keyspace, 0, None);
     }
 
-    /// The next locations in `sources`, and the rank after them unless the tree has ended. Concurrent
-    /// writes may shift the ranks, so that a few are skipped or repeated.
+    /// Returns the next record locations in `sources`, and the rank at which to resume unless the
+    /// tree is exhausted. Concurrent writes can shift ranks, so a few records may be skipped or
+    /// repeated.
     fn next_locations(
         &self,
         compactor: &Compactor,
@@ -143,7 +149,8 @@ impl Merge {
     }
 }
 
-/// Copies the records that are still current, unless the store is being closed. Returns their bytes.
+/// Copies the records that are still live, stopping early if the store is closing. Returns the
+/// number of bytes copied.
 fn copy(
     compactor: &Compactor,
     survivors: &mut Survivors,
@@ -154,14 +161,15 @@ fn copy(
     let mut copied = 0;
     for (number, from) in locations.iter().enumerate() {
         let Some(record) = batch.record(number) else { continue };
-        // With this floor, an expired record is kept too. The origin matters only for stale records.
+        // A tombstone floor of 0 ensures that expired records are kept too. The origin only matters
+        // for stale records.
         match Decision::about(compactor, &record, Origin::Write, *from, Sequence(0)) {
             Ok(decision) if decision.fate == Fate::Keep => {
                 let length = survivors.copy(compactor, &record, decision)?;
                 copied += length;
                 throttle.spend(length);
             }
-            // The record is no longer current. The rewrite of its segment decides about it.
+            // The record is no longer live, so leave it to the eventual compaction of its segment.
             Ok(_) | Err(_) => {}
         }
         if survivors.scratch.len() >= STEP_BYTES {

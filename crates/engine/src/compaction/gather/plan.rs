@@ -1,33 +1,38 @@
-//! Chooses segments that are worth gathering together.
+//! Chooses the segments that are worth defragmenting together.
 //!
-//! After gathering, the records of a window cost their bytes and one request, which they share. A
-//! segment takes part only if this divides the cost of *its own* records by the required gain:
+//! The plan is based on sampled *windows* of consecutive keys. After defragmentation, reading a
+//! window costs the size of its records plus one shared disk request. A segment is included only if
+//! this reduces the cost of *its own* records by the required factor:
 //!
 //! ```text
 //!  one window   ████████████████   ▪  ▪  ▪  ▪      the long run would gain nothing, and stays;
 //!                                                  the four single records are gathered
 //! ```
 //!
-//! So runs are merged with runs of similar length. The cost of a record is at most one request and
-//! at least its length, so it can be halved only a few times. This bounds the number of its copies.
+//! As a result, runs are merged with runs of similar length. The cost of a record is at most one
+//! request and at least its own length, so it can only be halved a few times, which bounds write
+//! amplification.
 
 use super::sample::Sample;
 
-/// Number of segments around which a job is tried, if too many are worthwhile for one.
+/// Number of seed segments to try building a job around, when there are too many candidates for a
+/// single job.
 const SEEDS: usize = 8;
 
-/// The costs of the records of one segment.
+/// The estimated cost of reading one segment's records, before and after defragmentation.
 #[derive(Clone, Copy, Default)]
 struct Costs {
     now: f64,
-    /// Their share of the requests after gathering.
+    /// The segment's share of the disk requests that remain after defragmentation.
     requests: f64,
     visits: u32,
 }
 
-/// The largest part of `segments` in which each gains enough if all are gathered. Keeps their order.
+/// Returns the largest subset of `segments` in which every segment's read cost improves by the
+/// factor `gain` when they are merged. The order is preserved.
 pub(super) fn worthwhile(sample: &Sample, mut segments: Vec<usize>, gain: f64) -> Vec<usize> {
-    // Without one segment, the others gain less. So none that was left out could return.
+    // Removing a segment only lowers the gain of the others, so a removed segment never has to be
+    // reconsidered.
     loop {
         let costs = costs(sample, &segments);
         let before = segments.len();
@@ -42,8 +47,8 @@ pub(super) fn worthwhile(sample: &Sample, mut segments: Vec<usize>, gain: f64) -
     }
 }
 
-/// As [`worthwhile`], but at most `most` segments. Prefers those with the shortest runs in the same
-/// range of keys.
+/// Selects segments like [`worthwhile`], but no more than `most`. It prefers those with the
+/// shortest runs in the same key range.
 pub(super) fn choose(sample: &Sample, segments: Vec<usize>, gain: f64, most: usize) -> Vec<usize> {
     let mut segments = worthwhile(sample, segments, gain);
     if segments.len() <= most {
@@ -60,7 +65,8 @@ pub(super) fn choose(sample: &Sample, segments: Vec<usize>, gain: f64, most: usi
     seeds.map(around).find(|chosen| !chosen.is_empty()).unwrap_or_default()
 }
 
-/// Sorts by the cost for each byte, the highest first. Counts only the windows of `seed`, if any.
+/// Sorts segments by read cost per byte, highest first. If `seed` is given, only windows with
+/// records in that segment count.
 fn sort_by_cost(sample: &Sample, segments: &mut [usize], seed: Option<usize>) {
     let mut costs = vec![0.0; sample.live.len()];
     for window in &sample.windows {
@@ -72,7 +78,7 @@ fn sort_by_cost(sample: &Sample, segments: &mut [usize], seed: Option<usize>) {
     segments.sort_by(|one, other| cost(other).total_cmp(&cost(one)));
 }
 
-/// The costs of all candidates, if `segments` are gathered.
+/// Returns the read costs of all candidates, assuming that `segments` are merged.
 fn costs(sample: &Sample, segments: &[usize]) -> Vec<Costs> {
     let mut is_gathered = vec![false; sample.live.len()];
     segments.iter().for_each(|number| is_gathered[*number] = true);
@@ -98,7 +104,7 @@ mod tests {
     const REQUEST: u32 = 64 << 10;
     const RECORD: u32 = 150;
 
-    /// Each window has one run in each of its segments: the number of the segment, and its records.
+    /// Builds a sample from windows, each given as a list of `(segment number, record count)` runs.
     fn sample(windows: &[Vec<(u32, u32)>]) -> Sample {
         let mut live = Vec::new();
         for (segment, records) in windows.iter().flatten() {

@@ -1,12 +1,14 @@
-//! What it costs to read ranges of keys, estimated from the locations in the trees. Reads no record.
+//! Estimates the cost of range scans from the record locations in the ordered indexes, without
+//! reading any records.
 //!
 //! ```text
 //!  keys in order   ████········████········████········     windows, evenly spaced
 //!  one window      segment 7: ▪▪▪▪▪      ▪▪      segment 9: ▪▪▪      three requests
 //! ```
 //!
-//! Costs are in bytes. The first record in a segment costs one request. Each further one costs its
-//! distance from the previous one, but at most one request.
+//! Costs are expressed in bytes. Within a window of consecutive keys, the first record in each
+//! segment costs one disk request. Each further record costs its distance from the previous one,
+//! capped at the cost of a request.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,19 +20,21 @@ use crate::keyspaces::key_index::KeyIndex;
 use crate::log::Segment;
 use crate::reclaim::pin;
 
-/// Number of keys in a window: the length of the ranges that should need one request.
+/// Number of consecutive keys in a sample window. A range of this length should ideally need a
+/// single disk request.
 const WINDOW: u64 = 256;
-/// Small segments have shorter windows: one key for this many bytes of a segment.
+/// Shortens the sample window for small segments, to one key per this many bytes of segment size.
 const SEGMENT_BYTES_A_KEY: u64 = 256;
-/// Approximate maximum of the number of windows, however large the trees are.
+/// Approximate maximum number of sample windows, regardless of the size of the indexes.
 const WINDOWS: u64 = 1024;
-/// If there are gaps between the windows, an estimate for a segment needs so many with its records.
+/// Minimum number of windows that must touch a segment for its estimate to be used, if the sample
+/// does not cover all keys.
 const LEAST_VISITS: u32 = 8;
 
-/// The records of one window in one segment.
+/// The number and read cost of the records that one sample window has in one segment.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Visit {
-    /// The position of the segment among the candidates.
+    /// The index of the segment in the candidate list.
     pub(super) segment: u32,
     pub(super) records: u32,
     pub(super) cost: u32,
@@ -38,16 +42,17 @@ pub(super) struct Visit {
 
 pub(super) struct Sample {
     pub(super) windows: Vec<Vec<Visit>>,
-    /// For each segment, the bytes of its current records, scaled down to the size of the sample.
-    /// Includes those of hashed keyspaces, as they are copied too when the segment is removed.
+    /// The live bytes of each segment, scaled down to the sample size. Records of hashed keyspaces
+    /// are included, because they must also be copied when the segment is removed.
     pub(super) live: Vec<f64>,
     pub(super) request: f64,
-    /// Number of windows that must have records in a segment.
+    /// Minimum number of windows that must touch a segment for its estimate to be used.
     pub(super) least_visits: u32,
 }
 
 impl Sample {
-    /// The caller holds the maintenance lock, so the slots of the segments stay theirs.
+    /// Samples the ordered indexes. The caller must hold the maintenance lock, so that segment
+    /// slots are not reassigned.
     pub(super) fn of(compactor: &Compactor, segments: &[Arc<Segment>]) -> Sample {
         let request = request_cost(&compactor.options);
         let length = (compactor.options.segment_size / SEGMENT_BYTES_A_KEY).min(WINDOW);
@@ -85,7 +90,8 @@ impl Sample {
     }
 }
 
-/// `numbers` has the positions of the candidates, by their slots.
+/// Groups the locations of one window by segment and computes the read cost of each group.
+/// `numbers` maps segment slots to candidate indexes.
 fn visits(locations: &mut [Location], numbers: &HashMap<u16, u32>, request: u64) -> Vec<Visit> {
     locations.sort_unstable();
     let visit = |records: &[Location]| {

@@ -1,19 +1,21 @@
-//! Keeps tokens, addresses and other text of single values out of dictionaries.
+//! Keeps tokens, addresses and other text that is unique to one value out of compression
+//! dictionaries.
 //!
-//! A dictionary outlives the values that trained it. So it may contain only text that several
-//! values share. Other text is of no use for compression anyway.
+//! A dictionary outlives the values that it was trained on, so it may only contain text that
+//! several values share. Other text would not help compression anyway.
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::record::u64_at;
 
-/// Text is compared in windows of so many bytes.
+/// Length in bytes of the sliding window in which text is compared.
 const WINDOW: usize = 8;
-/// A window is common if at least so many values contain it.
+/// A byte sequence is considered common if at least this many values contain it.
 const MIN_SHARING_VALUES: usize = 4;
 
-/// All values, concatenated. Each byte that is in no common window is replaced by a random one of
-/// these bytes. So lengths and the frequencies of bytes stay, which training needs.
+/// Concatenates the values, and replaces each byte that is not part of a common sequence with a
+/// pseudorandom pick from those bytes. This preserves the lengths and byte frequencies that
+/// training needs.
 pub(super) fn scrambled(values: &[&[u8]]) -> Vec<u8> {
     let mut text = values.concat();
     let mut windows = Vec::with_capacity(text.len());
@@ -33,7 +35,7 @@ pub(super) fn scrambled(values: &[&[u8]]) -> Vec<u8> {
     }
     let rare: Vec<_> = (0..text.len()).filter(|at| !is_common[*at]).collect();
     let mut bytes: Vec<_> = rare.iter().map(|at| text[*at]).collect();
-    // Without their order, the bytes cannot be put together again.
+    // Sorting destroys the order of the bytes, so that the original text cannot be reconstructed.
     bytes.sort_unstable();
     for at in rare {
         text[at] = bytes[(xxh3_64(&at.to_le_bytes()) % bytes.len() as u64) as usize];

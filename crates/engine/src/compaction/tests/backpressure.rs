@@ -1,4 +1,4 @@
-//! When writers wait for compaction, and what that achieves.
+//! Tests when writers wait for compaction, and that this bounds the size of the log.
 
 use super::*;
 use crate::Durability;
@@ -15,12 +15,12 @@ fn filled(disk: &SimDisk, options: Options) -> KvStore {
     store
 }
 
-/// Never waits.
+/// Writes a key without waiting for backpressure.
 fn submit(store: &KvStore, key: u32) {
     store.submit(WriteBatch::new().set(key.to_be_bytes(), [7; 300]), |done| _ = done.unwrap());
 }
 
-/// Does what the background threads do.
+/// Measures the garbage and updates the backpressure level, as the background threads would.
 fn measure(store: &KvStore) -> Pressure {
     let pressure = Garbage::of(&store.core().compactor).pressure();
     store.contents().segments.credit.set_pressure(pressure);
@@ -33,7 +33,7 @@ fn compact_one(store: &KvStore) {
     measure(store);
 }
 
-/// Compaction gets a turn only when the writer waits.
+/// Simulates the worst case, in which compaction only runs while the writer is throttled.
 #[test]
 fn the_log_stays_below_twice_the_live_data_beside_a_writer_of_any_speed() {
     let store = filled(&SimDisk::new(), Options::tiny());

@@ -1,4 +1,5 @@
-//! Gathering: what it achieves, what it costs, and what happens between its steps.
+//! Tests the results and cost of defragmentation, and its interaction with work that runs between
+//! its steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +42,8 @@ impl Bench {
         Bench { disk, store, keyspace, gathering: Gathering::default(), model }
     }
 
-    /// Collections that have grown in turn.
+    /// Creates a store whose collections were filled round-robin, so that their records are
+    /// interleaved.
     fn filled(options: Options, collections: usize, fields: usize) -> Bench {
         let mut bench = Bench::on(SimDisk::new(), options);
         (0..fields).for_each(|field| bench.grow(collections, field));
@@ -62,7 +64,8 @@ impl Bench {
         self.gathering.run_background(&self.store.core().compactor, effort).unwrap().is_continue()
     }
 
-    /// Works as the maintenance thread does, until nothing is left.
+    /// Alternates defragmentation and compaction like the maintenance thread, until no work is
+    /// left.
     fn gather_all(&mut self, effort: Effort) {
         for _ in 0..10_000 {
             let has_more = self.step(effort);
@@ -75,7 +78,7 @@ impl Bench {
         panic!("gathering does not end");
     }
 
-    /// Stops when a merge has copied about a third of the records.
+    /// Runs defragmentation until a merge has copied about a third of the records.
     fn merge_partly(&mut self) {
         let segments = Arc::clone(&self.store.contents().segments);
         let originals = || segments.all().iter().map(|it| it.outdated()).sum::<u64>();
@@ -90,7 +93,7 @@ impl Bench {
         state.index.locations(TableNumber::all().next().unwrap())
     }
 
-    /// The mean number of segments in which so many neighbouring keys have their records.
+    /// Returns the mean number of segments spanned by a range of `keys` consecutive keys.
     fn segments_of(&self, keys: usize) -> usize {
         let locations = self.locations();
         let slots = |range: &[Location]| BTreeSet::from_iter(range.iter().map(|it| it.slot().0));
@@ -98,7 +101,7 @@ impl Bench {
             / locations.len()
     }
 
-    /// Number of places at which a read of all keys does not continue with the next record.
+    /// Returns the number of seeks that a scan of all keys would need.
     fn jumps(&self) -> usize {
         let jumps = |pair: &&[Location]| {
             !(1..=128 / 8).contains(&pair[1].bits().wrapping_sub(pair[0].bits()))
@@ -131,7 +134,7 @@ fn collections_that_grew_in_turn_become_one_run_with_two_copies_and_long_reads()
             break;
         }
     }
-    // A read for each page would be 900 or more.
+    // Reading each page separately would take at least 900 reads.
     assert!(bench.disk.cold_reads() < 450, "{} in {steps} steps", bench.disk.cold_reads());
     bench.gather_all(Effort::Idle);
     assert!(bench.jumps() <= (log / SEGMENT + 1) as usize, "{}", bench.jumps());
@@ -249,7 +252,8 @@ fn originals_do_not_return_when_their_copies_are_removed_or_expire() {
     }
     bench.disk.advance(Duration::from_secs(2));
     bench.store.sweep_expired().unwrap();
-    // This rewrites the copies and the tombstones, but not the sources.
+    // Compaction rewrites the copies and the tombstones here, but not the source segments of the
+    // merge.
     while bench.store.core().compactor.run_background(Effort::Full).unwrap().segments > 0 {
         bench.check();
     }
@@ -278,7 +282,7 @@ fn writes_and_maintenance_between_the_steps_lose_nothing() {
                     bench.model.remove(&field(collection, number));
                 }
                 11 => {
-                    // Long values get a record that refers to them.
+                    // Setting a TTL on a large value writes a `Deadline` record that refers to it.
                     let long = bench.model.iter().filter(|(_, value)| value.len() == 5000);
                     for (key, _) in long {
                         bench.keyspace.expire_in(key, Duration::from_secs(round as u64)).unwrap();

@@ -1,4 +1,4 @@
-//! The order in which compaction writes the records of ordered keyspaces.
+//! Tests the order in which compaction writes the records of ordered keyspaces.
 
 use super::*;
 use crate::ids::Location;
@@ -7,7 +7,7 @@ use crate::reclaim::pin;
 use crate::store::Keyspace;
 
 const KEYS: usize = 1000;
-/// So many keys take several requests to the disk, and are worth gathering.
+/// Enough keys to require several disk requests, which makes defragmentation worthwhile.
 const MANY_KEYS: usize = 4000;
 
 fn open_with_segments(disk: &SimDisk, bytes: u64) -> KvStore {
@@ -23,14 +23,15 @@ fn ordered(store: &KvStore, name: &str) -> Keyspace {
     store.keyspace(name, Keyspace::ordered()).unwrap()
 }
 
-/// The locations of the records, in the order of their keys.
+/// Returns the locations of the keyspace's records in key order.
 fn locations(store: &KvStore, keyspace: &Keyspace) -> Vec<Location> {
     let guard = pin();
     let state = store.contents().keyspace(keyspace.number(), &guard).unwrap();
     state.index.locations(TableNumber::all().next().unwrap())
 }
 
-/// Number of records that directly follow the record of the previous key. All have 48 bytes.
+/// Counts the records that are stored directly after the record of the previous key. Every record
+/// is 48 bytes long.
 fn neighbours(store: &KvStore, keyspace: &Keyspace) -> usize {
     let follows = |pair: &&[Location]| pair[1].bits() == pair[0].bits() + 48 / 8;
     locations(store, keyspace).windows(2).filter(follows).count()

@@ -1,4 +1,4 @@
-//! The handler of `SIGBUS`. It replaces a page that cannot be loaded by a page of zeros.
+//! A `SIGBUS` handler that replaces a page that cannot be loaded with a page of zeros.
 //!
 //! ```text
 //!  touch of a page ──SIGBUS──▶ handler ── find the slot whose range holds the address
@@ -10,27 +10,29 @@
 //!                       the access is repeated and reads zeros
 //! ```
 //!
-//! A signal handler may interrupt any code, so it takes no lock and allocates nothing. It reads
-//! [`TABLE`], a static array of atomics with one [`Slot`] for each mapping.
+//! A signal handler can interrupt any code, so it must neither lock nor allocate. It finds the
+//! affected mapping in [`TABLE`], a static array of atomics with one [`Slot`] per mapping.
 //!
 //! # Why the mapping cannot disappear while the handler runs
-//! The handler runs on the thread that accessed the address. That thread has a borrow of the
-//! `Mapping`, as there is no other way to get an address in it. So the `Mapping` cannot be dropped,
-//! and its slot cannot change, before the handler returns. Hence:
-//! - The slot that the handler searches for is stable. It was written before the borrow came to
-//!   this thread, and the synchronization that passed the borrow makes it visible here.
-//! - A slot that is changing belongs to a *different* mapping and can be skipped. [`Slot::range`]
-//!   detects this by `version`, which is odd during a change and different afterwards. Otherwise
-//!   the start of one mapping could be read with the end of the next, and seem to contain the
-//!   address.
-//! - `mmap` with `MAP_FIXED` replaces only addresses that still belong to this mapping.
+//! The handler runs on the thread that accessed the address. That thread must be borrowing the
+//! `Mapping`, because there is no other way to obtain an address in it. The `Mapping` therefore
+//! cannot be dropped, and its slot cannot change, until the handler returns. This has three
+//! consequences:
 //!
-//! A fault at an address outside all mappings finds no slot. A slot is cleared *before* its range
-//! is unmapped, so another owner cannot get the range while the slot still has it.
+//! - The slot that the handler is looking for is stable. It was written before this thread received
+//!   the borrow, and the synchronization that passed the borrow makes it visible.
+//! - A slot that is being modified belongs to a *different* mapping and can be skipped.
+//!   [`Slot::range`] detects this with a seqlock: `version` is odd during a change and different
+//!   afterward. Without it, the start of one mapping could be combined with the end of the next and
+//!   appear to contain the address.
+//! - `mmap` with `MAP_FIXED` only replaces addresses that still belong to this mapping.
 //!
-//! # Order
-//! The mark is set before the page of zeros is mapped. So a thread that reads or writes that page
-//! and then checks the mark finds it set.
+//! A fault outside all registered mappings matches no slot. A slot is cleared *before* its range is
+//! unmapped, so the range cannot be reused while it is still registered.
+//!
+//! # Ordering
+//! The fault flag is set before the page of zeros is mapped, so a thread that accesses that page
+//! and then checks the flag always finds it set.
 
 use std::ffi::{c_int, c_void};
 use std::io;
@@ -41,8 +43,8 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 
 use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous};
 
-/// Maximum number of mappings. By default, Linux allows 65,530 for each process. The process needs
-/// some of them elsewhere: an allocator that cannot create a mapping aborts.
+/// Maximum number of registered mappings. Linux allows 65,530 per process by default, and some must
+/// be left for the allocator, which aborts if it cannot create one.
 const CAPACITY: usize = 48 << 10;
 
 /// Allowed access to a mapping.
@@ -61,13 +63,14 @@ struct Slot {
     faulted: AtomicBool,
 }
 
-/// All registered mappings. The zeros use no memory until a slot is written.
+/// All registered mappings. The table is zero-initialized, so it uses no physical memory until
+/// slots are written.
 static TABLE: [Slot; CAPACITY] = [const { Slot::new() }; CAPACITY];
-/// The first slot that was never used. The handler's search ends here.
+/// Index of the first slot that has never been used, at which the handler stops searching.
 static USED: AtomicUsize = AtomicUsize::new(0);
 /// Free slots below `USED`. The handler does not access this list.
 static FREE: Mutex<Vec<usize>> = Mutex::new(Vec::new());
-/// The previous action for `SIGBUS`.
+/// The `SIGBUS` action that was in effect before this handler was installed.
 static PREVIOUS: OnceLock<libc::sigaction> = OnceLock::new();
 /// Page size in bytes. 0 until the handler is installed.
 static PAGE_SIZE: AtomicUsize = AtomicUsize::new(0);
@@ -96,7 +99,8 @@ impl Slot {
         self.version.store(version.wrapping_add(2), Ordering::Release);
     }
 
-    /// Start and end of the same mapping. `None` during a change.
+    /// Returns a consistent pair of start and end addresses, or `None` if the slot is being
+    /// modified.
     fn range(&self) -> Option<(usize, usize)> {
         let version = self.version.load(Ordering::Acquire);
         let range = (self.start.load(Ordering::Relaxed), self.end.load(Ordering::Relaxed));
@@ -114,22 +118,23 @@ impl Slot {
     }
 }
 
-/// A range of addresses whose faults this module handles, until it is dropped.
+/// Keeps an address range registered with the `SIGBUS` handler until it is dropped.
 #[derive(Debug)]
 pub(super) struct Registration {
     index: usize,
 }
 
 impl Registration {
-    /// Handles faults in `length` bytes at `start`.
+    /// Registers `length` bytes at `start` with the fault handler.
     ///
     /// # Errors
-    /// `OutOfMemory` if all slots are in use; errors of the operating system.
+    /// Returns `OutOfMemory` if all slots are in use, or an operating system error if the handler
+    /// cannot be installed.
     ///
     /// # Safety
-    /// The range must be memory mapped from one file, with this protection, page-aligned at
-    /// `start`. It must stay mapped until the registration is dropped. It may be accessed only
-    /// through a borrow of the registration's owner.
+    /// The range must be mapped from a single file with the given protection, and `start` must be
+    /// page-aligned. It must stay mapped until the registration is dropped, and may only be
+    /// accessed through a borrow of the registration's owner.
     pub(super) unsafe fn new(
         start: usize,
         length: usize,
@@ -141,7 +146,7 @@ impl Registration {
         Ok(Registration { index })
     }
 
-    /// Whether a page in the range was replaced.
+    /// Returns whether any page in the range has been replaced with zeros.
     pub(super) fn has_faulted(&self) -> bool {
         TABLE[self.index].faulted.load(Ordering::SeqCst)
     }
@@ -167,7 +172,7 @@ fn take_slot() -> Option<usize> {
     Some(index)
 }
 
-/// The slot whose range contains `address`.
+/// Returns the slot whose range contains `address`, if any.
 fn find(address: usize) -> Option<&'static Slot> {
     TABLE
         .iter()
@@ -189,8 +194,8 @@ fn install() -> io::Result<()> {
     let handler: extern "C" fn(c_int, *mut libc::siginfo_t, *mut c_void) = on_bus_error;
     let mut action = default_action();
     action.sa_sigaction = handler as libc::sighandler_t;
-    // Use the alternate stack if the thread has one. The handler of the standard library, which may
-    // be called next, expects that.
+    // Use the alternate signal stack if there is one, because the standard library's handler, to
+    // which we may forward the signal, expects it.
     action.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK;
     set_action(&action)?;
     *installed = true;
@@ -203,7 +208,7 @@ fn page_size() -> io::Result<usize> {
     usize::try_from(size).map_err(|_| io::Error::last_os_error())
 }
 
-/// The default action, which kills the process.
+/// Returns the default signal action, which kills the process.
 fn default_action() -> libc::sigaction {
     // SAFETY: the struct is plain data, and all zeros is a valid value: no flags, an empty mask and
     // the handler `SIG_DFL`.
@@ -224,7 +229,7 @@ fn set_action(action: &libc::sigaction) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Runs in signal context: no locks, no allocation, no panics.
+/// Handles `SIGBUS`. This runs in signal context, so it must not lock, allocate or panic.
 extern "C" fn on_bus_error(signal: c_int, info: *mut libc::siginfo_t, context: *mut c_void) {
     // SAFETY: with `SA_SIGINFO` the system passes a valid pointer that is not shared.
     let details = unsafe { &*info };
@@ -240,9 +245,10 @@ extern "C" fn on_bus_error(signal: c_int, info: *mut libc::siginfo_t, context: *
     pass_on(signal, info, context, details.si_code);
 }
 
-/// Whether the signal was caused by a memory access of the current thread.
+/// Returns whether the signal was caused by a memory access on the current thread.
 fn is_fault(code: c_int) -> bool {
-    // Linux also reports broken memory before it is accessed. The proof above requires an access.
+    // Linux can also report a hardware memory error before the page is accessed. The handler's
+    // safety argument only holds for an actual access.
     #[cfg(target_os = "linux")]
     if code == libc::BUS_MCEERR_AO {
         return false;
@@ -250,16 +256,16 @@ fn is_fault(code: c_int) -> bool {
     code > 0
 }
 
-/// Marks the mapping of `slot` and replaces the page at `address` by zeros. False if the system
-/// refuses that.
+/// Flags the mapping in `slot` as faulted and replaces the page at `address` with zeros. Returns
+/// `false` if the page cannot be replaced.
 fn put_zeros(slot: &Slot, address: usize) -> bool {
     slot.faulted.store(true, Ordering::SeqCst);
     let Some((start, end)) = slot.range() else { return false };
     let page_size = PAGE_SIZE.load(Ordering::Relaxed);
     let page = address & !(page_size - 1);
-    // Replacing one page splits the mapping in three, and the number of mappings is limited. If
-    // that fails, replace the whole mapping. The data is still in the file, and the mark makes all
-    // readers read it there.
+    // Replacing one page splits the mapping in three, which can exceed the limit on mappings. In
+    // that case, replace the whole mapping. The data is still in the file, and the fault flag makes
+    // readers fetch it from there.
     map_zeros(page, page_size, slot.protection())
         || map_zeros(start, end - start, slot.protection())
 }
@@ -299,8 +305,8 @@ fn pass_on(signal: c_int, info: *mut libc::siginfo_t, context: *mut c_void, code
     }
 }
 
-/// Restores the default action, so that the signal kills the process after the handler returns. A
-/// fault repeats by itself. A signal that was sent must be sent again.
+/// Restores the default action, so that the signal kills the process once the handler returns. A
+/// faulting access is retried automatically, but a signal sent by a process must be raised again.
 fn die(code: c_int) {
     let _ = set_action(&default_action());
     if code <= 0 {
@@ -309,7 +315,7 @@ fn die(code: c_int) {
     }
 }
 
-/// Maximum number of slots in use at the same time.
+/// Returns the peak number of slots that were in use simultaneously.
 #[cfg(test)]
 pub(super) fn slots_used() -> usize {
     USED.load(Ordering::Relaxed)

@@ -1,4 +1,5 @@
-//! A mapping by itself; faults are tested with files (`os`) and processes (`fault`).
+//! Tests `Mapping` in isolation. Faults are also tested with files in `os` and with child processes
+//! in `fault`.
 
 use std::io::Write;
 use std::sync::atomic::AtomicU64;
@@ -6,7 +7,7 @@ use std::thread;
 
 use super::*;
 
-/// A multiple of the bytes of a page, on any machine.
+/// A multiple of the page size on any platform, in bytes.
 const PAGE: usize = 64 << 10;
 
 fn file_of(bytes: &[u8]) -> tempfile::NamedTempFile {
@@ -72,8 +73,8 @@ fn a_new_mapping_in_the_slot_of_a_faulted_one_has_not_faulted() {
     }
 }
 
-/// Threads read a file that is cut again and again, while others map and unmap theirs, so that the
-/// handler searches a table that changes under it.
+/// Some threads read truncated files while others create and drop mappings, so that the handler
+/// searches a table that is changing concurrently.
 #[test]
 fn many_threads_fault_while_mappings_come_and_go() {
     let faults = AtomicU64::new(0);

@@ -1,24 +1,25 @@
-//! Throttles background work by CPU load. After each piece of work the thread sleeps for a multiple
-//! of the time that the piece took.
+//! Throttles background work according to CPU load. After each unit of work, the thread sleeps for
+//! a multiple of the time that the unit took.
 //!
 //! ```text
 //!  idle system   [piece] pause [piece] pause [piece] …
 //!  busy system   [pie ··· ce]        pause       [p ·· iece] …      · another thread had the CPU
 //! ```
 //!
-//! The load is measured by how long the thread was ready to run but waited for a CPU. Unlike a
-//! limit in bytes per second, this needs no tuning for each machine.
+//! Load is measured as the time that the thread spent runnable but waiting for a CPU. Unlike a
+//! limit in bytes per second, this needs no per-machine tuning.
 
 use std::time::{Duration, Instant};
 
 /// The pause as a multiple of the work time, if the thread never waited for a CPU.
 const MIN_PAUSE_FACTOR: f64 = 1.0;
-/// The same if the thread only waited. Also used if the system does not provide the times.
+/// The pause as a multiple of the work time, if the thread spent all of that time waiting for a
+/// CPU. It also applies when scheduler statistics are unavailable.
 const MAX_PAUSE_FACTOR: f64 = 16.0;
-/// Maximum pause, as a client may be waiting for the whole task.
+/// Upper limit on a single pause, because a client may be waiting for the task to finish.
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 
-/// Throttles the current thread.
+/// Computes how long the current thread should pause between units of background work.
 #[derive(Debug)]
 pub struct CpuThrottle {
     worked_since: Instant,
@@ -29,17 +30,17 @@ pub struct CpuThrottle {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Schedule {
     ran: u64,
-    /// Ready to run, but waiting for a CPU.
+    /// Nanoseconds that the thread was runnable but waiting for a CPU.
     waited: u64,
 }
 
 impl CpuThrottle {
-    /// Starts a piece of work.
+    /// Starts timing a unit of work.
     pub fn start() -> CpuThrottle {
         CpuThrottle { worked_since: Instant::now(), schedule: Schedule::of_this_thread() }
     }
 
-    /// How long to sleep after the current piece of work.
+    /// Returns how long to sleep after the current unit of work.
     pub fn delay(&self) -> Duration {
         let waited = match (self.schedule, Schedule::of_this_thread()) {
             (Some(before), Some(now)) => now.share_waited(before),
@@ -63,7 +64,8 @@ impl Schedule {
         Some(Schedule { ran, waited })
     }
 
-    /// The share of its runnable time since `before` that the thread waited for a CPU.
+    /// Returns the fraction of its runnable time since `before` that the thread spent waiting for a
+    /// CPU.
     fn share_waited(self, before: Schedule) -> f64 {
         let ran = self.ran.saturating_sub(before.ran) as f64;
         let waited = self.waited.saturating_sub(before.waited) as f64;

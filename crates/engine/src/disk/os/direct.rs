@@ -1,7 +1,7 @@
 //! Reads that bypass the page cache (`O_DIRECT`).
 //!
-//! Such a read needs a descriptor of its own. Opening one doubles its CPU time, so a limited number of
-//! them stay open.
+//! Direct reads need a separate file descriptor. Opening one for every read would double the CPU
+//! cost, so a limited number of descriptors are cached.
 
 #[cfg(target_os = "linux")]
 mod aio;
@@ -16,7 +16,8 @@ use crate::disk::DirectRead;
 
 /// Maximum number of descriptors that the process keeps for direct reads.
 const MAX_KEPT: usize = 256;
-/// Offsets and lengths must be multiples of the device's block size. These are tried in turn.
+/// Candidate device block sizes, tried in order. Direct I/O requires offsets and lengths to be
+/// multiples of the block size.
 const BLOCK_SIZES: [usize; 2] = [512, 4096];
 
 static KEPT: AtomicUsize = AtomicUsize::new(0);
@@ -34,17 +35,17 @@ pub struct DirectFile {
     block_size: usize,
 }
 
-/// Opens one file for direct reads.
+/// Lazily opens a file for direct reads, and caches its descriptor and block size.
 #[derive(Debug, Default)]
 pub(super) struct DirectAccess {
     kept: OnceLock<Arc<File>>,
-    /// `None` if the file system has no direct reads.
+    /// The required alignment in bytes, or `None` if the file system does not support direct I/O.
     block_size: OnceLock<Option<usize>>,
 }
 
 impl DirectAccess {
-    /// `open` opens the file with further flags. `None` after any error, also if the file system has
-    /// no direct reads.
+    /// Returns a handle for direct reads, calling `open` with extra flags if no descriptor is
+    /// cached. Returns `None` on any error, or if the file system does not support direct I/O.
     pub(super) fn file(&self, open: impl Fn(i32) -> io::Result<File>) -> Option<DirectFile> {
         if self.block_size.get() == Some(&None) {
             return None;
@@ -73,7 +74,7 @@ impl Drop for DirectAccess {
     }
 }
 
-/// See [`Disk::read_directly`](crate::disk::Disk::read_directly).
+/// Implements [`Disk::read_directly`](crate::disk::Disk::read_directly) for operating system files.
 pub(super) fn read(reads: &[DirectRead<'_>]) -> Vec<Option<Vec<u8>>> {
     let request = |read: &DirectRead<'_>| {
         let DirectFile { file, block_size } = read.file.direct()?;
@@ -94,18 +95,18 @@ pub(super) fn read(reads: &[DirectRead<'_>]) -> Vec<Option<Vec<u8>>> {
     requests.into_iter().map(|request| request?.1.into_range()).collect()
 }
 
-/// The whole blocks that contain a range of a file, in a buffer that is aligned like them.
+/// A block-aligned buffer for the device blocks that cover a range of a file.
 struct Blocks {
     /// The position of the first block in the file.
     offset: u64,
     memory: Vec<u8>,
     /// The position of the first block in `memory`.
     start: usize,
-    /// Bytes of the blocks before the range.
+    /// Number of bytes in the first block that precede the requested range.
     before: usize,
-    /// Bytes of the range.
+    /// Length of the requested range in bytes.
     length: usize,
-    /// Bytes that were read. The file may end within the last block.
+    /// Number of bytes actually read, which may be short if the file ends within the last block.
     filled: usize,
 }
 
@@ -123,7 +124,7 @@ impl Blocks {
         &mut self.memory[self.start..]
     }
 
-    /// `None` unless the whole range was read.
+    /// Returns the requested range, or `None` if it was not read completely.
     fn into_range(self) -> Option<Vec<u8>> {
         let Blocks { mut memory, start, before, length, filled, .. } = self;
         (filled >= before + length).then(|| {

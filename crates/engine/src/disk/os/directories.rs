@@ -1,6 +1,6 @@
-//! Keeps the directories of stores open after their first sync. The sync of a directory is the last
-//! step of a change and must not fail. A process that has reached its limit of open files could not
-//! open the directory then.
+//! Keeps store directories open after their first sync. A directory sync is the last step of an
+//! update and must not fail, but a process that has run out of file descriptors would be unable to
+//! reopen the directory.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,14 +13,14 @@ pub struct Directories(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
-    /// Directories of stores. Other directories are not kept open, so that the disk of a backup can
-    /// be unmounted.
+    /// The root directories of stores. Other directories are not kept open, so that a backup volume
+    /// can be unmounted.
     stores: Vec<PathBuf>,
     open: Vec<(PathBuf, Arc<File>)>,
 }
 
 impl Directories {
-    /// Marks this directory, and those in it, as belonging to a store.
+    /// Marks a directory and its subdirectories as belonging to a store.
     pub fn add_store(&self, path: &Path) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !known.stores.iter().any(|store| store == path) {
@@ -28,7 +28,7 @@ impl Directories {
         }
     }
 
-    /// Syncs the names in a directory.
+    /// Syncs a directory, making changes to its entries durable.
     pub fn sync(&self, path: &Path) -> io::Result<()> {
         self.open(path)?.sync_all()
     }
@@ -51,7 +51,7 @@ impl Directories {
     }
 }
 
-/// Whether `path` still refers to this directory.
+/// Returns whether `path` still refers to the open `directory`.
 fn is_there(directory: &File, path: &Path) -> io::Result<bool> {
     let opened = directory.metadata()?;
     let named = fs::metadata(path)?;

@@ -1,10 +1,10 @@
-//! An open file of the real disk.
+//! An open operating system file, accessed through a memory mapping where possible.
 //!
 //! # Invariants
-//! - `length` never exceeds the length of the file, unless another program truncates it, nor the
-//!   length of the mapping.
+//! - `length` never exceeds the length of the mapping. It does not exceed the length of the file
+//!   either, unless another program truncates it.
 //! - Only bytes below `length` are accessed through the mapping.
-//! - `length` grows after the file and shrinks before it.
+//! - `length` is increased after the file grows, and decreased before the file shrinks.
 
 use std::borrow::Cow;
 use std::fs::{File, Metadata};
@@ -23,30 +23,30 @@ use super::{give_to_owner, name_link, own_file, own_file_with};
 use crate::disk::map::Mapping;
 use crate::disk::{Access, DiskFile};
 
-/// Bytes written at a time where space can be allocated only by writing zeros.
+/// A buffer of zeros, for file systems on which space can only be allocated by writing to it.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 /// Writes of at least this many bytes use a system call instead of the mapping. The first access to
 /// each page of a mapping causes a page fault, and several faults cost more than one call.
 const WRITTEN_BY_CALL: usize = 4 << 10;
 
-/// So do this many writes after a sync. A sync write-protects the pages that it wrote. The next
-/// access through the mapping would cause a fault, and interrupt the other threads that use the
-/// mapping. With a sync after each write, this cost never occurs.
+/// Number of writes after each sync that bypass the memory mapping. A sync write-protects the pages
+/// that it flushed, so the next mapped write would cause a page fault and interrupt other threads
+/// that use the mapping. A workload that syncs after every write never pays that cost.
 const CALLS_AFTER_SYNC: u32 = 8;
 
-/// Zeros are written this many bytes ahead if little is written between syncs. Otherwise the first
-/// sync after a write to a new block must also mark the block as used, in the journal of the file
-/// system.
+/// Number of bytes to zero-fill ahead of the data when syncs are frequent. Otherwise, the first
+/// sync after writing to a new block must also mark that block as used in the file system's
+/// journal.
 const ZEROS_AHEAD: u64 = 128 << 10;
-/// If more bytes are written between syncs, no zeros are written ahead, as they would cost more
-/// than they save.
+/// Zero-filling ahead is skipped if more than this many bytes are written per sync, because it
+/// would cost more than it saves.
 const SMALL_SYNC: u64 = 16 << 10;
 
-/// How the bytes of files are accessed.
+/// The mechanism used to read and write file contents.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Via {
-    /// Through a mapping, if possible.
+    /// Use a memory mapping where possible.
     #[default]
     Mapping,
     SystemCalls,
@@ -63,12 +63,12 @@ pub(super) struct OsFile {
 
 #[derive(Debug)]
 enum Handle {
-    /// The file is closed. It is opened again by `path` when it is needed.
+    /// A read-only file keeps no descriptor, and is reopened by path when one is needed.
     ReadOnly { identity: Identity },
     Writable {
         file: File,
         capacity: u64,
-        /// Locked while the length changes.
+        /// Held while the file is being resized.
         resizing: Mutex<()>,
         /// Approximate number of writes since the last sync began.
         writes: AtomicU32,
@@ -76,20 +76,21 @@ enum Handle {
     },
 }
 
-/// The zeros written ahead of the data. Only the appender changes this. A concurrent sync that is
-/// counted late only affects the next decision.
+/// Tracks the zero-filling ahead of appended data. Only the appender updates the offsets, and a
+/// concurrent sync that is counted late merely affects the next decision.
 #[derive(Debug, Default)]
 struct Ahead {
-    /// The end of the range for which it is decided whether to write zeros.
+    /// The offset up to which it has already been decided whether to zero-fill.
     end: AtomicU64,
-    /// Number of syncs since the last decision.
+    /// Number of syncs since the last zero-fill decision.
     syncs: AtomicU64,
-    /// The end of the data at the last decision.
+    /// The end offset of the data at the last zero-fill decision.
     from: AtomicU64,
 }
 
 impl Ahead {
-    /// The range to fill with zeros when the data ends at `end`, in a file of `length` bytes.
+    /// Returns the range to zero-fill, if any, when the data ends at `end` in a file of `length`
+    /// bytes.
     fn wanted(&self, end: u64, length: u64) -> Option<Range<u64>> {
         if end <= self.end.load(Ordering::Relaxed) {
             return None;
@@ -107,7 +108,7 @@ impl Ahead {
     }
 }
 
-/// Identifies a file, to detect another file of the same name.
+/// Identifies a file by device and inode, to detect that its path now refers to a different file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Identity {
     device: u64,
@@ -171,7 +172,7 @@ impl OsFile {
         })
     }
 
-    /// Opens the file again for reading, with further flags.
+    /// Reopens the file for reading, with additional `open(2)` flags.
     fn reopen(&self, identity: Identity, flags: i32) -> io::Result<File> {
         let file = own_file_with(flags).read(true).open(&self.path).map_err(name_link)?;
         if Identity::of(&file.metadata()?) == identity {
@@ -180,7 +181,8 @@ impl OsFile {
         Err(io::Error::new(io::ErrorKind::NotFound, "the file's name has gone to another file"))
     }
 
-    /// The offset in the mapping, if the range is below the length.
+    /// Returns `offset` as an index into the mapping, or `None` if the range extends past the end
+    /// of the file.
     fn range(&self, offset: u64, length: usize) -> Option<usize> {
         let end = offset.checked_add(length as u64)?;
         if end > self.length() { None } else { usize::try_from(offset).ok() }
@@ -198,7 +200,8 @@ impl DiskFile for OsFile {
         }
     }
 
-    /// A read-only file is opened again by its name, which must still refer to the same file.
+    /// Reads with a system call. A read-only file is reopened by its path, which must still refer
+    /// to the same file.
     fn read_copy(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         self.range(offset, length).ok_or(io::ErrorKind::UnexpectedEof)?;
         let mut bytes = vec![0; length];
@@ -235,7 +238,7 @@ impl DiskFile for OsFile {
     fn is_resident(&self, offset: u64, length: usize) -> bool {
         match (&self.mapping, self.range(offset, length)) {
             (Some(mapping), Some(start)) => mapping.is_resident(start, length),
-            // Unknown without a mapping.
+            // Residency is unknown without a mapping, so assume that any valid range is resident.
             (_, start) => start.is_some(),
         }
     }
@@ -333,7 +336,8 @@ impl DiskFile for OsFile {
 }
 
 impl OsFile {
-    /// Linux uses the same pages for mappings and files, and a data sync includes the length.
+    /// Syncs the file's data. On Linux, that also covers writes made through the mapping and
+    /// changes of length.
     #[cfg(target_os = "linux")]
     fn sync_writable(&self, file: &File) -> io::Result<()> {
         file.sync_data()
@@ -353,15 +357,17 @@ fn file_metadata(file: &File) -> io::Result<Metadata> {
     if metadata.is_file() { Ok(metadata) } else { Err(invalid("not a file".to_owned())) }
 }
 
-/// Whether `file` ends before `end`. Moves the position of the file, which no read or write uses.
+/// Returns whether `file` ends before `end`. This moves the file cursor, which no read or write
+/// relies on.
 ///
-/// Not `fstat`: since Linux 6.13, a write gets a new timestamp whenever the last one was queried.
-/// Each write would then change the inode, and on some file systems each sync would write it.
+/// `fstat` is avoided because, since Linux 6.13, querying a file's timestamp makes the next write
+/// update it. Every write would then dirty the inode, and on some file systems every sync would
+/// have to write it.
 fn is_shorter(mut file: &File, end: u64) -> io::Result<bool> {
     Ok(io::Seek::seek(&mut file, io::SeekFrom::End(0))? < end)
 }
 
-/// A mapping of `length` bytes, if possible. Otherwise the file is used without one.
+/// Tries to map `length` bytes. Returns `None` if the file has to be used without a mapping.
 fn map(via: Via, length: u64, map: impl FnOnce(usize) -> io::Result<Mapping>) -> Option<Mapping> {
     match usize::try_from(length) {
         _ if via == Via::SystemCalls => None,
@@ -377,7 +383,7 @@ fn extend(file: &File, current: u64, length: u64) -> io::Result<()> {
             Ok(()) => return Ok(()),
             Err(Errno::INTR) => {}
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => return write_zeros(file, current, length),
-            // A used-up quota is reported like a full disk.
+            // Report an exceeded quota as a full disk.
             Err(error @ Errno::DQUOT) => {
                 return Err(io::Error::new(io::ErrorKind::StorageFull, error));
             }

@@ -1,6 +1,7 @@
-//! Returns free memory of the heap to the operating system.
+//! Returns free heap memory to the operating system.
 
-/// Returns all free pages of the heap. Without this call, glibc keeps most of them.
+/// Releases all free heap pages to the operating system. Without this call, glibc retains most of
+/// them.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 pub fn return_free_memory() {
     // SAFETY: the function takes no pointer, and any thread may call it at any time.

@@ -1,4 +1,4 @@
-//! The real machine, in a temporary directory.
+//! Tests `OsDisk` against the real file system, in a temporary directory.
 
 use std::borrow::Cow;
 use std::ffi::OsStr;
@@ -9,7 +9,7 @@ use std::thread;
 use super::*;
 
 const CAPACITY: u64 = 1 << 20;
-/// A multiple of the bytes of a page, on any machine.
+/// A multiple of the page size on any platform, in bytes.
 const PAGE: u64 = 64 << 10;
 
 struct Folder {
@@ -25,7 +25,7 @@ impl Folder {
         self.directory.path().join(name)
     }
 
-    /// A new file of `length` bytes that differ from page to page and from zero.
+    /// Creates a file of `length` nonzero bytes, in a pattern that differs from page to page.
     fn create(&self, name: &str, length: u64) -> Arc<dyn DiskFile> {
         let file = open(&self.path(name), Access::CreateNew { capacity: CAPACITY }).unwrap();
         file.allocate(length).unwrap();
@@ -121,7 +121,7 @@ fn behind_what_is_appended_there_are_zeros_and_before_it_all_stays() {
     };
     for number in 0..40 {
         append(&mut expected, [10, 5_000, 3, 17_000][number % 4]);
-        // Some are synced one by one, some together.
+        // Sync some appends individually and others in groups.
         if number % 3 == 0 || number < 10 {
             file.sync().unwrap();
         }
@@ -276,7 +276,8 @@ fn a_reader_outlives_a_file_cut_from_outside() {
 fn a_write_to_a_file_cut_from_outside_is_an_error() {
     let small = b"from the first page to the second".to_vec();
     let large = pattern(2 * PAGE);
-    // The first writes after a sync are done in another way than later ones, and large ones always are.
+    // Cover both write paths: large writes and the first writes after a sync use a system call,
+    // while the others use the mapping.
     for (earlier, bytes) in [(0, &small), (0, &large), (20, &small), (20, &large)] {
         let folder = Folder::new();
         let path = folder.path("file");
@@ -333,7 +334,7 @@ fn threads_write_and_read_different_bytes_of_one_file() {
     }
 }
 
-/// Another user could have created the link, to have a file of somebody else overwritten.
+/// An attacker could plant a symbolic link to make the store overwrite someone else's file.
 #[test]
 fn symbolic_links_are_not_followed() {
     let folder = Folder::new();
@@ -351,7 +352,7 @@ fn symbolic_links_are_not_followed() {
     assert!(!folder.path("missing").exists());
 }
 
-/// As root makes them for a service that has the directory.
+/// Covers the case in which root creates files in a directory that belongs to a service account.
 #[test]
 fn new_files_belong_to_the_owner_of_their_directory_who_alone_reads_them() {
     use std::os::unix::fs::{MetadataExt, chown};
@@ -452,7 +453,7 @@ fn the_machine_has_space_clocks_and_chance() {
 #[cfg(target_os = "linux")]
 #[test]
 fn direct_reads_return_the_bytes_of_any_range() {
-    // `/tmp` may be in memory, where there are no direct reads.
+    // Avoid `/tmp`, which may be an in-memory file system without direct I/O.
     let folder = Folder { directory: tempfile::tempdir_in("/var/tmp").unwrap() };
     let length = PAGE + 100;
     let read = |file: &dyn DiskFile, ranges: &[(usize, usize)]| {
@@ -463,9 +464,9 @@ fn direct_reads_return_the_bytes_of_any_range() {
     assert_eq!(read(&*folder.create("file", length), &[(0, 8)]), [Some(bytes[..8].to_vec())]);
     let file = open(&folder.path("file"), Access::ReadOnly).unwrap();
     let page = PAGE as usize;
-    // The last range ends after the file.
+    // The last range extends past the end of the file.
     let ranges = [(0, 512), (8, 8), (4090, 20), (1000, 9000), (page - 8, 108), (page, 101)];
-    // One read, several, and more than the kernel gets at a time.
+    // Test single reads, a small batch, and a batch that exceeds the AIO queue depth.
     for ranges in ranges.chunks(1).chain([&ranges[..], &ranges.repeat(20)]) {
         let expected = ranges.iter().map(|(at, length)| bytes.get(*at..at + length).map(Vec::from));
         assert_eq!(read(&*file, ranges), expected.collect::<Vec<_>>());

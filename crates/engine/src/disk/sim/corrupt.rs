@@ -1,5 +1,5 @@
-//! Corrupts files while the store does not notice. All changes are durable at once. They are meant
-//! for a disk without activity, but open handles see them too.
+//! Silently corrupts the files of a simulated disk. All changes are immediately durable. They are
+//! intended for an idle disk, but are also visible through open handles.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ const MISSING: &str = "the file to corrupt exists";
 
 /// These methods panic if a file or range does not exist.
 impl SimDisk {
-    /// The names of all files and their lengths in bytes.
+    /// Returns the path and length in bytes of every file.
     pub fn files(&self) -> Vec<(PathBuf, u64)> {
         let machine = self.lock_machine();
         let state = &machine.state;
@@ -19,14 +19,15 @@ impl SimDisk {
         state.names.iter().map(|(path, file)| (path.clone(), length(file))).collect()
     }
 
-    /// The content of a file.
+    /// Returns the current contents of a file.
     pub fn contents(&self, path: &Path) -> Vec<u8> {
         let machine = self.lock_machine();
         let file = machine.file(path);
         machine.state.contents(file).live.to_vec()
     }
 
-    /// Whether both disks have the same names with the same content. Quick for a disk and its image.
+    /// Returns whether both disks contain the same paths with the same contents. This is fast when
+    /// comparing a disk with its own crash image.
     pub fn has_same_files(&self, other: &SimDisk) -> bool {
         let files = |disk: &SimDisk| -> Vec<_> {
             let state = &disk.lock_machine().state;
@@ -65,7 +66,7 @@ impl SimDisk {
         });
     }
 
-    /// Swaps `length` bytes at two places.
+    /// Swaps two ranges of `length` bytes, each given by a file and an offset.
     pub fn swap_blocks(
         &self,
         (path_a, offset_a): (&Path, u64),
@@ -113,7 +114,7 @@ impl Machine {
         self.state.file_at(&normal(path)).expect(MISSING)
     }
 
-    /// Changes the live and the durable content.
+    /// Applies `change` to both the visible and the durable contents of a file.
     fn change(&mut self, path: &Path, change: impl Fn(&mut Vec<u8>)) {
         let file = self.file(path);
         self.state.sync(file);

@@ -1,4 +1,4 @@
-//! What remains after a crash.
+//! Computes the possible states of the simulated disk after a crash.
 
 use std::sync::Arc;
 
@@ -9,59 +9,65 @@ use super::state::{Change, FileId, State, Unsynced};
 const SECTOR: u64 = 512;
 /// Up to this number of unsynced changes, every combination is tried.
 const EXHAUSTIVE: usize = 6;
-/// Up to this number, every prefix and every single loss is tried. For more changes, a selection.
+/// Maximum number of unsynced changes for which every prefix and every single loss is tried. Beyond
+/// that, an evenly spaced sample is used.
 const SPREAD: usize = 64;
-/// Up to this length, the last write is torn at every byte; longer ones at every eighth.
+/// A final write of up to this many bytes is torn at every byte. A longer one is torn at every
+/// eighth byte.
 const TORN_EACH_BYTE: usize = 256;
-/// Number of random combinations of each kind.
+/// Number of seeds tried for each kind of randomized crash plan.
 const SEEDS: u64 = 8;
 
 /// Which unsynced changes survive a crash. Changes are numbered from 0 in order; see
 /// [`SimDisk::unsynced`](super::SimDisk::unsynced).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum CrashPlan {
-    /// The process was killed, but the system runs on. Nothing is lost, and unsynced changes remain
-    /// unsynced.
+    /// The process is killed but the system keeps running. Nothing is lost, and unsynced changes
+    /// remain unsynced.
     KillProcess,
-    /// A power failure, like all plans below. No unsynced change survived.
+    /// A power failure that loses all unsynced changes.
     LoseUnsynced,
-    /// All changes survived.
+    /// A power failure that all unsynced changes survive.
     KeepAll,
-    /// The first changes survived, this many of them.
+    /// A power failure that only the given number of earliest changes survive.
     KeepPrefix(usize),
-    /// All changes but this one survived.
+    /// A power failure that loses only the change with the given index.
     LoseOne(usize),
-    /// Only this change survived.
+    /// A power failure that only the change with the given index survives.
     KeepOne(usize),
-    /// The changes whose bit is set survived, of the first 64.
+    /// A power failure in which each of the first 64 changes survives if its bit is set in the
+    /// mask.
     KeepMask(u64),
-    /// A random selection survived, chosen with this seed.
+    /// A power failure that a random subset of the changes survives, chosen with the given seed.
     KeepSubset(u64),
-    /// Names survived, content did not.
+    /// A power failure that keeps changes to directory entries but loses changes to file contents.
     LoseBytes,
-    /// Content survived, names did not.
+    /// A power failure that keeps changes to file contents but loses changes to directory entries.
     LoseNames,
-    /// All changes survived, but only this many bytes of the last write.
+    /// A power failure that keeps all changes, except that the last write is cut off after the
+    /// given number of bytes.
     TearLast(usize),
-    /// All changes survived, but each write only up to a random byte, chosen with this seed.
+    /// A power failure that cuts off every write at a random byte, chosen with the given seed.
+    /// Other changes survive.
     TearEach(u64),
-    /// All changes survived, but only some 512-byte sectors of each write, chosen with this seed.
+    /// A power failure that keeps random 512-byte sectors of every write, chosen with the given
+    /// seed. Other changes survive.
     TearSectors(u64),
 }
 
-/// Which part of a change survives.
+/// How much of an unsynced change survives a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Survival {
     Whole,
     Gone,
-    /// The first bytes of a write, this many of them.
+    /// The given number of leading bytes of the write survive.
     Prefix(usize),
-    /// Random sectors of a write.
+    /// Random sectors of the write survive, chosen with the given seed.
     Sectors(u64),
 }
 
 impl State {
-    /// The state after a crash.
+    /// Returns the state of the disk after the crash described by `plan`.
     pub(super) fn after(&self, plan: CrashPlan) -> State {
         if plan == CrashPlan::KillProcess {
             return self.without_process();
@@ -83,7 +89,7 @@ impl State {
     }
 }
 
-/// The crashes worth testing with these unsynced changes.
+/// Returns the crash scenarios worth testing for the given unsynced changes.
 pub(super) fn plans(unsynced: &[Unsynced]) -> Vec<CrashPlan> {
     let mut plans = vec![CrashPlan::KillProcess, CrashPlan::LoseUnsynced];
     if unsynced.is_empty() {
@@ -107,16 +113,17 @@ pub(super) fn plans(unsynced: &[Unsynced]) -> Vec<CrashPlan> {
     plans
 }
 
-/// The numbers from `first` to before `end`: all of them, or a selection that includes the first
-/// and the last.
+/// Returns all numbers in `first..end`, or an evenly spaced sample that includes the first and last
+/// if there are too many.
 fn spread(first: usize, end: usize) -> impl Iterator<Item = usize> {
     let count = end - first;
     let taken = count.min(SPREAD);
     (0..taken).map(move |index| first + index * (count - 1) / (taken - 1).max(1))
 }
 
-/// Where to tear a write of `length` bytes at `offset`. Short writes are torn at every byte. Long
-/// writes are torn at every eighth byte, and before and after each start of a sector.
+/// Returns the positions at which to tear a write of `length` bytes at `offset`. Short writes are
+/// torn at every byte. Long writes are torn at every eighth byte, and on either side of each sector
+/// boundary.
 fn tears(offset: u64, length: usize) -> impl Iterator<Item = usize> {
     (1..length).filter(move |bytes| {
         let place = offset + *bytes as u64;
@@ -135,7 +142,7 @@ fn last_write(unsynced: &[Unsynced]) -> Option<(u64, usize)> {
     })
 }
 
-/// Which part of each change survives.
+/// Determines how much of each unsynced change survives under `plan`.
 fn survivals(plan: CrashPlan, unsynced: &[Unsynced]) -> Vec<Survival> {
     let last_write = unsynced.iter().rposition(|unsynced| is_write(&unsynced.change));
     let mut random = Random::new(match plan {
@@ -183,7 +190,7 @@ fn length(change: &Change) -> usize {
     }
 }
 
-/// The surviving parts of a change to a file, each as a change. Only writes have parts.
+/// Returns the surviving pieces of a change to a file. Only writes can survive partially.
 fn surviving(change: &Change, survival: Survival) -> Vec<(FileId, Change)> {
     match (change, survival) {
         (Change::Names { .. }, _) | (_, Survival::Gone) => Vec::new(),

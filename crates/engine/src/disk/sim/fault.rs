@@ -8,17 +8,17 @@ use std::sync::Arc;
 /// A call that reached the device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
-    /// The number of the call, from 1.
+    /// The sequence number of the call, starting at 1.
     pub number: u64,
     /// The kind of call.
     pub kind: CallKind,
-    /// The file or directory. For calls with two, the first one.
+    /// The file or directory that the call operated on, or the first one if it took two paths.
     pub path: Arc<Path>,
 }
 
-/// The calls that reach the device: the methods of [`Disk`](crate::disk::Disk) and
-/// [`DiskFile`](crate::disk::DiskFile) with the same names. Clocks, lengths and free space are not
-/// counted.
+/// The kinds of calls that reach the device, named after the methods of [`Disk`](crate::disk::Disk)
+/// and [`DiskFile`](crate::disk::DiskFile). Queries for the time, file lengths and free space are
+/// not counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[expect(missing_docs, reason = "named like the calls")]
 pub enum CallKind {
@@ -38,14 +38,14 @@ pub enum CallKind {
     Lock,
 }
 
-/// How a call fails.
+/// A failure to inject into a disk call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// This error, without any effect.
+    /// The call fails with the given error and has no effect.
     Error(io::ErrorKind),
-    /// The error of a broken device (`EIO`), without any effect.
+    /// The call fails with a device error (`EIO`) and has no effect.
     DeviceError,
-    /// A write stores only its first bytes, this many of them, and then fails.
+    /// A write stores only the given number of bytes and then fails.
     ShortWrite(usize),
     /// The disk is full. Nothing is written.
     StorageFull,
@@ -56,14 +56,14 @@ pub enum Fault {
 /// What happens to the changes that a failed sync should have saved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailedSync {
-    /// They are marked as clean, as on Linux. No later sync saves them.
+    /// The changes are marked as clean, as on Linux, so no later sync persists them.
     Dropped,
-    /// They remain unsynced. The next sync saves them.
+    /// The changes remain dirty, and the next sync persists them.
     Kept,
 }
 
 impl Fault {
-    /// The error that the caller gets.
+    /// Returns the I/O error that the caller sees for this fault.
     pub(super) fn error(self) -> io::Error {
         match self {
             Fault::Error(kind) => io::Error::new(kind, "simulated failure"),
@@ -82,16 +82,17 @@ pub(super) fn storage_full() -> io::Error {
     io::Error::from_raw_os_error(libc::ENOSPC)
 }
 
-/// The error of all calls after the crash.
+/// Returns the error with which every call fails after a crash.
 pub(super) fn crashed() -> io::Error {
     io::Error::other("the simulated machine has crashed")
 }
 
-/// The result of a call.
+/// Whether a disk call proceeds, fails, or crashes the machine.
 pub(super) enum Verdict {
     Proceed,
     Fail(Fault),
-    /// Nothing is done, except for the first `torn` bytes of a write.
+    /// The machine crashes. The call has no effect, except that a write stores its first `torn`
+    /// bytes.
     Crash {
         torn: usize,
     },
@@ -100,7 +101,7 @@ pub(super) enum Verdict {
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     trace: Vec<Call>,
-    /// The call at which the machine stops, and how many bytes are written if it is a write.
+    /// The number of the call at which to crash, and how many bytes it stores if it is a write.
     crash: Option<(u64, usize)>,
     is_crashed: bool,
     by_number: BTreeMap<u64, Fault>,
@@ -132,7 +133,7 @@ impl Calls {
         self.by_kind.entry(kind).or_default().push_back(fault);
     }
 
-    /// Counts a call and decides its result.
+    /// Records a call in the trace and decides its outcome.
     pub(super) fn begin(&mut self, kind: CallKind, path: &Path) -> Verdict {
         let number = self.count() + 1;
         self.trace.push(Call { number, kind, path: path.into() });

@@ -1,6 +1,6 @@
-//! An open file of the simulated disk. It behaves like a real one: a read-only handle keeps the
-//! length that the file had when it was opened. A page that cannot be loaded reads as zeros and
-//! marks the handle.
+//! An open file on the simulated disk. As with a real file, a read-only handle keeps the length
+//! that the file had when it was opened, and a page that cannot be loaded reads as zeros and flags
+//! the handle as faulted.
 
 use std::borrow::Cow;
 use std::io;
@@ -13,7 +13,7 @@ use super::state::{Contents, FileId, Opened, State};
 use super::{Reads, SimDisk};
 use crate::disk::{Access, DiskFile};
 
-/// Number of bytes checked after the end of the data.
+/// Number of bytes after the append offset that are checked to be zero.
 const LOOKED_AT: usize = 4 << 10;
 
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub(super) struct SimFile {
 
 #[derive(Debug)]
 enum Mode {
-    /// The content when the file was opened.
+    /// A read-only handle, which holds the contents that the file had when it was opened.
     ReadOnly {
         opened: Arc<Vec<u8>>,
     },
@@ -56,14 +56,15 @@ impl SimFile {
         self.disk.call(kind, &self.path, action)
     }
 
-    /// Loads the pages of a read into memory. Returns how reads return their bytes.
+    /// Loads the range into the simulated page cache, and returns the disk's read mode.
     fn load(&self, offset: u64, length: usize) -> Reads {
         let mut machine = self.disk.lock_machine();
         machine.page_cache.read(self.file, offset, length);
         machine.reads
     }
 
-    /// The real disk writes zeros after appended data, so there must be no other data.
+    /// Asserts that no data follows `offset`, because the real disk may overwrite that area with
+    /// zeros during an append.
     fn check_end(&self, offset: u64) {
         let machine = self.disk.lock_machine();
         let live = &machine.state.contents(self.file).live;
@@ -72,7 +73,7 @@ impl SimFile {
         assert!(behind[..length] == [0; LOOKED_AT][..length], "{} ends later", self.path.display());
     }
 
-    /// Maximum length of the file, if it may be written.
+    /// Returns the maximum length of the file, or an error if it is read-only.
     fn capacity(&self) -> io::Result<u64> {
         match &self.mode {
             Mode::ReadOnly { .. } => Err(io::ErrorKind::PermissionDenied.into()),
@@ -95,8 +96,8 @@ impl SimFile {
         Ok(())
     }
 
-    /// The range, borrowed from the content at the time of opening, if the file has not changed
-    /// since.
+    /// Borrows a range of a read-only file, or returns `None` if the file has changed since it was
+    /// opened.
     fn lent(&self, contents: &Contents, offset: u64, length: usize) -> Option<&[u8]> {
         match &self.mode {
             Mode::ReadOnly { opened } if Arc::ptr_eq(opened, &contents.live) => {
@@ -106,7 +107,8 @@ impl SimFile {
         }
     }
 
-    /// Reads like a mapping: unreadable and truncated parts are zeros, and mark the handle.
+    /// Simulates a faulting read through a mapping: unreadable and truncated parts read as zeros,
+    /// and the handle is flagged as faulted.
     fn mapped(&self, contents: &Contents, offset: u64, length: usize) -> Vec<u8> {
         let mut bytes = vec![0; length];
         let start = (offset as usize).min(contents.live.len());
@@ -121,7 +123,7 @@ impl SimFile {
         bytes
     }
 
-    /// Reads like a system call.
+    /// Simulates a read by system call, which reports unreadable ranges as errors.
     fn copied(&self, contents: &Contents, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         self.check_readable(contents, offset, length)?;
         if contents.is_broken(offset, length) {
@@ -167,7 +169,7 @@ impl SimFile {
 }
 
 impl Contents {
-    /// Whether part of the range is unreadable.
+    /// Returns whether any part of the range is unreadable.
     fn is_broken(&self, offset: u64, length: usize) -> bool {
         let end = offset + length as u64;
         self.broken.iter().any(|range| range.start < end && offset < range.end)

@@ -1,8 +1,11 @@
-//! A simulated disk. It knows what was synced, and crashes or fails on request.
+//! A simulated disk that tracks what has been synced, and crashes or fails on demand.
 //!
-//! The tests rely on it to check that no acknowledged write is lost. This is its exact behaviour.
+//! Tests rely on it to verify that no acknowledged write is lost. A typical test runs a workload,
+//! crashes the disk at a chosen call, and reopens the store on the images that the crash could have
+//! left. The rest of this page specifies the model.
 //!
 //! # After a crash
+//!
 //! ```text
 //!  live      what calls see now            names ──▶ files ──▶ bytes
 //!  unsynced  changes since, in order       write 1, name 2, write 3, resize 4, ...
@@ -12,40 +15,42 @@
 //!  after a killed process: live, and unsynced is still unsynced
 //! ```
 //!
-//! - [`DiskFile::sync`] makes the content and length of that file durable, and nothing else. A file
-//!   whose name was never synced may disappear with its synced content.
+//! - [`DiskFile::sync`] makes the contents and length of that file durable, and nothing else. A
+//!   file whose directory entry was never synced may disappear along with its synced contents.
 //! - [`Disk::sync_directory`] makes creations, removals, renames and links in that directory
-//!   durable, but no file content. A rename between two directories is durable once both were
-//!   synced. Until then a crash undoes or keeps all of it. The rename of a directory includes all
-//!   names below it.
-//! - Unsynced changes survive or vanish independently. A later write may survive an earlier one, a
-//!   name may survive without its content, and a removal without the rename before it.
-//! - An unsynced write may be torn: truncated at any byte, or kept in only some of its 512-byte
-//!   sectors. Each byte has its old or new value. Synced bytes are never harmed.
-//! - A write that survives after the end of the surviving file is invisible, as on a real file
-//!   system.
-//! - Two names of a file share its content, before and after a crash.
-//! - Directories are durable after [`Disk::create_directory`] returns, as in
+//!   durable, but no file contents. A rename across directories is durable once both have been
+//!   synced. Until then, a crash either undoes or keeps it as a whole. Renaming a directory
+//!   includes everything below it.
+//! - Unsynced changes survive or vanish independently. A later write may survive without an earlier
+//!   one, a directory entry without its contents, and a removal without the rename that preceded
+//!   it.
+//! - An unsynced write may be torn: it may be cut off at any byte, or only some of its 512-byte
+//!   sectors may survive. Each byte has either its old or its new value. Synced bytes are never
+//!   damaged.
+//! - A surviving write beyond the end of the surviving file is invisible, as on a real file system.
+//! - Hard links share their contents, both before and after a crash.
+//! - Directories are durable once [`Disk::create_directory`] returns, as with
 //!   [`OsDisk`](super::OsDisk).
 //!
 //! # Failures
-//! Calls that reach the device are numbered from 1; [`SimDisk::trace`] lists them. At a given
-//! number the machine can stop ([`SimDisk::crash_at`]), or the call can fail
-//! ([`SimDisk::fail_at`]).
+//! Calls that reach the device are numbered from 1, and [`SimDisk::trace`] lists them. At any given
+//! call, the machine can crash ([`SimDisk::crash_at`]) or the call can fail ([`SimDisk::fail_at`]).
 //!
-//! A failed sync makes nothing durable. With [`FailedSync::Dropped`] it also marks the changes as
-//! clean, as Linux does. A later successful sync does not save them, though they may still survive
-//! a crash before that.
+//! A failed sync makes nothing durable. With [`FailedSync::Dropped`], it also marks the changes as
+//! clean, as Linux does. A later successful sync then does not persist them, although they may
+//! still survive a crash before that sync.
 //!
-//! Disk space can be limited ([`SimDisk::set_capacity`]). Parts of a file can be made unreadable
-//! ([`SimDisk::break_media`]) or changed silently ([`SimDisk::flip_bit`] and similar methods).
+//! Disk space can be limited ([`SimDisk::set_capacity`]), and parts of a file can be made
+//! unreadable ([`SimDisk::break_media`]) or silently corrupted ([`SimDisk::flip_bit`] and similar
+//! methods).
 //!
 //! # Limits
-//! The disk never loses synced data unless a test corrupts it. It evicts pages only with
-//! [`SimDisk::evict_pages`], and they never lose their content. Its clocks advance only with
-//! [`SimDisk::advance`]. It does not detect races between readers and writers of the same bytes.
+//! The disk never loses synced data unless a test corrupts it. Pages are evicted only by
+//! [`SimDisk::evict_pages`], and eviction never loses their contents. The clocks advance only
+//! through [`SimDisk::advance`]. Races between readers and writers of the same bytes are not
+//! detected.
 //!
-//! Runs are deterministic if the caller is: the same calls in the same order give the same trace,
+//! Runs are deterministic if the caller is: the same sequence of calls produces the same trace,
 //! random numbers and crash images.
 
 use std::io;
@@ -79,13 +84,14 @@ use state::{Change, State};
 /// The process id in every simulated lock file.
 const PROCESS: u32 = 1;
 
-/// How reads return their bytes.
+/// Whether simulated reads return borrowed or copied bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reads {
-    /// Borrowed from files that were opened read-only and have not changed since. Copied otherwise.
+    /// Reads borrow from files that were opened read-only and have not changed since, and copy
+    /// otherwise.
     #[default]
     Borrowed,
-    /// Always copied, as on a file system without mappings.
+    /// Reads always copy, as on a file system that does not support memory mapping.
     Copied,
 }
 
@@ -110,53 +116,53 @@ struct Machine {
 struct WallClock(UnixMillis);
 
 impl Default for WallClock {
-    /// A time in 2023, so that earlier times exist.
+    /// Starts the clock in 2023, so that tests can also use earlier timestamps.
     fn default() -> WallClock {
         WallClock(UnixMillis(1_700_000_000_000))
     }
 }
 
 impl SimDisk {
-    /// An empty disk of one terabyte without faults.
+    /// Creates an empty one-terabyte disk with no scheduled faults.
     pub fn new() -> SimDisk {
         SimDisk::default()
     }
 
-    /// The same with a seed for its random numbers.
+    /// Creates an empty disk whose random numbers are derived from `seed`.
     pub fn with_seed(seed: u64) -> SimDisk {
         let disk = SimDisk::new();
         disk.lock_machine().random = Random::new(seed);
         disk
     }
 
-    /// Number of calls that reached the device.
+    /// Returns the number of calls that have reached the device.
     pub fn calls(&self) -> u64 {
         self.lock_machine().calls.count()
     }
 
-    /// All calls that reached the device, in order.
+    /// Returns all calls that have reached the device, in order.
     pub fn trace(&self) -> Vec<Call> {
         self.lock_machine().calls.trace().to_vec()
     }
 
-    /// Stops the machine at call `call`. This call and all later ones fail without effect.
+    /// Schedules a crash at call number `call`. That call and all later ones fail without effect.
     pub fn crash_at(&self, call: u64) {
         self.crash_during_write(call, 0);
     }
 
-    /// Stops the machine at call `call`. If that is a write, its first `bytes` bytes are written
-    /// but not synced.
+    /// Schedules a crash at call number `call`. If that call is a write, its first `bytes` bytes
+    /// are written but not synced.
     pub fn crash_during_write(&self, call: u64, bytes: usize) {
         self.lock_machine().calls.crash_at(call, bytes);
     }
 
-    /// Whether the machine has stopped.
+    /// Returns whether the simulated machine has crashed.
     pub fn is_crashed(&self) -> bool {
         self.lock_machine().calls.is_crashed()
     }
 
-    /// Makes call `call` fail. If the fault does not fit the kind of call, an ordinary error is
-    /// returned.
+    /// Makes call number `call` fail with `fault`. If the fault does not apply to that kind of
+    /// call, the call returns an ordinary error.
     pub fn fail_at(&self, call: u64, fault: Fault) {
         self.lock_machine().calls.fail_at(call, fault);
     }
@@ -177,13 +183,13 @@ impl SimDisk {
         state.capacity -= state.free_space();
     }
 
-    /// Sets how reads return their bytes.
+    /// Sets whether reads may return borrowed bytes.
     pub fn set_reads(&self, reads: Reads) {
         self.lock_machine().reads = reads;
     }
 
-    /// Evicts all files from memory. Reads load them again, and so does
-    /// [`will_need`](DiskFile::will_need).
+    /// Evicts all files from the simulated page cache. Reads and [`will_need`](DiskFile::will_need)
+    /// load pages back in.
     pub fn evict_pages(&self) {
         let machine = &mut *self.lock_machine();
         for (file, contents) in &machine.state.files {
@@ -191,27 +197,28 @@ impl SimDisk {
         }
     }
 
-    /// Bytes of all reads.
+    /// Returns the total number of bytes read.
     pub fn bytes_read(&self) -> u64 {
         self.lock_machine().page_cache.bytes_read
     }
 
-    /// Bytes of evicted pages that were loaded again.
+    /// Returns the number of bytes loaded back into the page cache after eviction.
     pub fn bytes_loaded(&self) -> u64 {
         self.lock_machine().page_cache.bytes_loaded
     }
 
-    /// Number of reads that had to wait because a page was not in memory.
+    /// Returns the number of reads that missed the page cache.
     pub fn cold_reads(&self) -> u64 {
         self.cold_reads_of("")
     }
 
-    /// The same for the threads whose names begin with `thread`.
+    /// Returns the number of reads that missed the page cache on threads whose names start with
+    /// `thread`.
     pub fn cold_reads_of(&self, thread: &str) -> u64 {
         self.lock_machine().page_cache.cold_reads(thread)
     }
 
-    /// Advances both clocks.
+    /// Advances both the monotonic clock and the wall clock.
     pub fn advance(&self, by: Duration) {
         let mut machine = self.lock_machine();
         machine.monotonic += by;
@@ -223,26 +230,27 @@ impl SimDisk {
         self.lock_machine().wall_clock = WallClock(now);
     }
 
-    /// Number of changes that a power failure could undo now.
+    /// Returns the number of changes that a power failure could currently undo.
     pub fn unsynced(&self) -> usize {
         self.lock_machine().state.unsynced().len()
     }
 
-    /// Number of unsynced changes to content or names, without changes of a file's length.
+    /// Returns the number of unsynced changes to file contents and directory entries, excluding
+    /// changes of file length.
     pub fn unsynced_writes(&self) -> usize {
         let machine = self.lock_machine();
         let changes = machine.state.unsynced().iter().map(|unsynced| &unsynced.change);
         changes.filter(|change| !matches!(change, Change::Resize { .. })).count()
     }
 
-    /// The crashes worth testing at this point.
+    /// Returns the crash scenarios worth testing for the currently unsynced changes.
     pub fn plans(&self) -> Vec<CrashPlan> {
         crash::plans(self.lock_machine().state.unsynced())
     }
 
-    /// The disk after a crash. Files are as `plan` leaves them. Clocks, settings and unreadable
-    /// parts stay the same. Planned faults, locks and the call count are reset. This disk is not
-    /// changed.
+    /// Returns a copy of the disk as it would be after the crash described by `plan`. Clocks,
+    /// settings and unreadable ranges carry over, while scheduled faults, locks and the call count
+    /// are reset.
     pub fn crashed_image(&self, plan: CrashPlan) -> SimDisk {
         let machine = self.lock_machine();
         let image = Machine {
@@ -261,7 +269,7 @@ impl SimDisk {
         self.machine.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts a call and executes it, unless it is planned to fail.
+    /// Counts a call and executes it, unless it is scheduled to fail.
     fn call<T>(
         &self,
         kind: CallKind,

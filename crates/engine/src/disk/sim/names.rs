@@ -1,4 +1,4 @@
-//! The names of files: how calls change them, and when the changes are durable.
+//! Simulates directory entries, including when changes to them become durable.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -42,15 +42,15 @@ impl State {
         if self.directories.contains(to) {
             return Err(io::ErrorKind::IsADirectory.into());
         }
-        // By POSIX, renaming a file to another name of the same file does nothing.
+        // POSIX specifies that renaming a file onto one of its own hard links does nothing.
         if self.names.get(to) != Some(&file) {
             self.change_names([(from, None), (to, Some(file))]);
         }
         Ok(())
     }
 
-    /// All names below the directory change atomically. If a crash undoes this, directories without
-    /// files remain, so these do not count as content of `to`.
+    /// Atomically renames a directory and everything below it. A crash that undoes the rename
+    /// leaves empty directories behind, so those are ignored when checking that `to` is empty.
     fn rename_directory(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         self.check_parent(to)?;
         if to.starts_with(from) {
@@ -135,7 +135,8 @@ impl State {
         Ok(())
     }
 
-    /// After a failed sync of the directory, its changes are never synced.
+    /// Marks the pending changes of a directory as clean after a failed sync, so that no later sync
+    /// persists them.
     pub(super) fn abandon_names(&mut self, directory: &Path) {
         for unsynced in &mut self.unsynced {
             if let Change::Names { awaits, .. } = &unsynced.change
@@ -146,7 +147,8 @@ impl State {
         }
     }
 
-    /// Takes the lock if it is free. The lock file is durable at once, as nothing depends on it.
+    /// Takes the exclusive lock if it is free. The lock file is made durable immediately, because
+    /// nothing depends on whether it survives.
     pub(super) fn lock(&mut self, path: &Path) -> io::Result<bool> {
         if self.locks.contains_key(path) {
             return Ok(false);
@@ -159,7 +161,7 @@ impl State {
         Ok(true)
     }
 
-    /// Takes the lock together with other readers, unless a writer has it.
+    /// Takes a shared lock, unless a writer holds the lock.
     pub(super) fn lock_shared(&mut self, path: &Path) -> io::Result<bool> {
         self.check_parent(path)?;
         let readers = match self.locks.get(path) {
@@ -171,7 +173,7 @@ impl State {
         Ok(true)
     }
 
-    /// Takes the lock without creating its file, if it is free.
+    /// Takes the exclusive lock if it is free, without creating the lock file.
     pub(super) fn lock_directory_of(&mut self, path: &Path) -> io::Result<bool> {
         self.check_parent(path)?;
         let is_free = !self.locks.contains_key(path);
@@ -190,7 +192,7 @@ impl State {
         }
     }
 
-    /// Creates a file with this content, durable at once.
+    /// Creates a file with the given contents and makes it durable immediately.
     pub(super) fn put(&mut self, path: &Path, bytes: Vec<u8>) {
         let file = self.new_file();
         let bytes = Arc::new(bytes);
@@ -199,7 +201,7 @@ impl State {
         self.set_name(path, Some(file));
     }
 
-    /// Sets a name, durable at once.
+    /// Points `path` at `file`, or removes it, and makes the change durable immediately.
     pub(super) fn set_name(&mut self, path: &Path, file: Option<FileId>) {
         self.change_names([(path, file)]);
         let change = self.unsynced.pop().expect("the change just made");
@@ -225,7 +227,8 @@ impl State {
         self.record(to.map(|(path, file)| (path.to_owned(), file)).to_vec(), awaits);
     }
 
-    /// Changes names atomically. The change is durable after these directories were synced.
+    /// Atomically changes directory entries. The change becomes durable once all directories in
+    /// `awaits` have been synced.
     fn record<const N: usize>(&mut self, to: Vec<(PathBuf, Option<FileId>)>, awaits: [&Path; N]) {
         for (path, file) in &to {
             match file {
@@ -252,7 +255,7 @@ impl State {
         if self.directories.contains(path) { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
     }
 
-    /// Drops files that no name, handle or crash can bring back.
+    /// Drops files that have no directory entry or open handle, and that no crash could bring back.
     pub(super) fn forget_unreachable(&mut self) {
         let mut reachable: BTreeSet<FileId> = self.names.values().copied().collect();
         reachable.extend(self.durable_names.values().filter_map(|name| name.file));

@@ -1,20 +1,20 @@
-//! Which pages of files are in memory: all, except for those that a test has evicted.
+//! A simulated page cache, in which every page is resident unless a test has evicted it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::state::FileId;
 
-/// Bytes of a page.
+/// Page size in bytes.
 const PAGE: u64 = 4 << 10;
 
-/// A page of a file, by its number.
+/// Identifies a page by its file and page number.
 type Page = (FileId, u64);
 
 #[derive(Debug, Default)]
 pub(super) struct PageCache {
     evicted: BTreeSet<Page>,
-    /// Number of reads that found evicted pages, by the name of their thread.
+    /// Number of reads that missed the page cache, keyed by thread name.
     cold_reads: BTreeMap<String, u64>,
     pub(super) bytes_read: u64,
     /// Bytes of evicted pages that were loaded again.
@@ -22,17 +22,18 @@ pub(super) struct PageCache {
 }
 
 impl PageCache {
-    /// Of the threads whose names begin with `thread`.
+    /// Returns the number of reads that missed the cache on threads whose names start with
+    /// `thread`.
     pub(super) fn cold_reads(&self, thread: &str) -> u64 {
         self.cold_reads.iter().filter(|(name, _)| name.starts_with(thread)).map(|(_, it)| it).sum()
     }
 
-    /// Evicts a file of this length.
+    /// Evicts all pages of a file that is `length` bytes long.
     pub(super) fn evict(&mut self, file: FileId, length: u64) {
         self.evicted.extend((0..length.div_ceil(PAGE)).map(|page| (file, page)));
     }
 
-    /// Whether the whole range is in memory.
+    /// Returns whether the whole range is in memory.
     pub(super) fn has(&self, file: FileId, offset: u64, length: usize) -> bool {
         self.evicted.range(pages(file, offset, length)).next().is_none()
     }
@@ -42,7 +43,7 @@ impl PageCache {
         self.bytes_loaded += loaded as u64 * PAGE;
     }
 
-    /// Loads what a read needs, and counts the read if it has to wait for that.
+    /// Records a read. If any of its pages were evicted, counts a cache miss and loads them.
     pub(super) fn read(&mut self, file: FileId, offset: u64, length: usize) {
         self.bytes_read += length as u64;
         if !self.has(file, offset, length) {

@@ -17,7 +17,8 @@ pub struct PanickingDisk {
     threads: Threads,
 }
 
-/// The name of the threads that panic, without a number, and the calls at which they do.
+/// Selects the threads that panic, by their name without a numeric suffix, and the calls that
+/// trigger the panic.
 #[derive(Clone, Debug, Default)]
 struct Threads(Arc<Mutex<Option<(String, Calls)>>>);
 
@@ -44,28 +45,29 @@ impl Threads {
     }
 }
 
-/// Whether the rest of a thread's name is only a number, or empty.
+/// Returns whether the suffix of a thread name is empty or just a number.
 fn is_number(end: &str) -> bool {
     end.chars().all(|digit| digit == '-' || digit.is_ascii_digit())
 }
 
 impl PanickingDisk {
-    /// Behaves like `disk` until threads are selected.
+    /// Wraps `disk`. No calls panic until threads are selected.
     pub fn new(disk: Arc<dyn Disk>) -> PanickingDisk {
         PanickingDisk { disk, threads: Threads::default() }
     }
 
-    /// Makes threads with this name panic at their next call. Includes numbered threads.
+    /// Makes threads named `thread`, with or without a numeric suffix, panic at their next disk
+    /// call.
     pub fn panic_in(&self, thread: &str) {
         self.threads.set(thread, Calls::All);
     }
 
-    /// Makes these threads panic at their next sync of a file.
+    /// Makes threads named `thread` panic the next time they sync a file.
     pub fn panic_in_syncs_of(&self, thread: &str) {
         self.threads.set(thread, Calls::Syncs);
     }
 
-    /// The wrapped disk. Panics if this thread is selected.
+    /// Returns the wrapped disk, or panics if the current thread has been selected.
     fn disk(&self) -> &dyn Disk {
         self.threads.pass(Calls::All);
         &*self.disk

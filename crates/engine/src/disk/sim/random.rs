@@ -13,17 +13,17 @@ pub struct Random {
 }
 
 impl Random {
-    /// A generator with this seed.
+    /// Creates a generator from `seed`.
     pub fn new(seed: u64) -> Random {
         Random { state: seed }
     }
 
-    /// A new generator, seeded by this one.
+    /// Creates a new generator that is seeded from this one.
     pub fn fork(&mut self) -> Random {
         Random::new(self.u64())
     }
 
-    /// Any number.
+    /// Returns a random `u64`.
     pub fn u64(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.state;
@@ -32,37 +32,37 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `end`, which must not be 0.
+    /// Returns a random number less than `end`, which must not be 0.
     pub fn below(&mut self, end: u64) -> u64 {
         self.u64() % end
     }
 
-    /// A number in a range.
+    /// Returns a random number in `range`.
     pub fn within(&mut self, range: &RangeInclusive<u64>) -> u64 {
         range.start() + self.below(range.end() - range.start() + 1)
     }
 
-    /// A number of milliseconds in a range.
+    /// Returns a random duration in `range`, which is given in milliseconds.
     pub fn millis(&mut self, range: RangeInclusive<u64>) -> Duration {
         Duration::from_millis(self.within(&range))
     }
 
-    /// True with a probability of one half.
+    /// Returns `true` with a probability of one half.
     pub fn coin(&mut self) -> bool {
         self.u64() >> 63 == 1
     }
 
-    /// True with a probability in thousandths.
+    /// Returns `true` with a probability of `per_mille` in 1000.
     pub fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }
 
-    /// One of the items, which must not be empty.
+    /// Returns a random element of `items`, which must not be empty.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         &items[self.below(items.len() as u64) as usize]
     }
 
-    /// Up to `count` different items, in random order.
+    /// Returns up to `count` distinct elements of `items`, in random order.
     pub fn choose<T: Copy>(&mut self, count: usize, items: &[T]) -> Vec<T> {
         let mut rest = items.to_vec();
         let mut chosen = Vec::new();

@@ -1,10 +1,10 @@
-//! Files and names: their live state, and their durable state.
+//! The visible (live) and durable state of the simulated files and directory entries.
 //!
 //! # Invariants
-//! - `live = durable + all unsynced changes in order`, for every file and name, unless a failed
-//!   sync dropped some.
-//! - The newest change of a name wins. Changes are numbered in order, and none replaces a newer
-//!   one.
+//! - For every file and directory entry, the live state equals the durable state with all unsynced
+//!   changes applied in order, unless a failed sync dropped some of them.
+//! - The newest change to a directory entry wins. Changes are numbered, and an older one never
+//!   replaces a newer one.
 //! - A live write never extends past the end of its file.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use super::fault::storage_full;
 
-/// Identifies a file independently of its names.
+/// Identifies a file independently of its paths, like an inode number.
 pub(super) type FileId = u64;
 
 /// Capacity of a new disk in bytes.
@@ -38,14 +38,15 @@ pub(super) struct State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Holders {
     Writer,
-    /// The number of readers.
+    /// The lock is shared by the given number of readers.
     Readers(usize),
 }
 
 /// The content of a file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Contents {
-    /// Shared with readers that borrow from it. A writer makes a copy first.
+    /// The contents that reads currently see. They are shared with borrowing readers and copied on
+    /// write.
     pub(super) live: Arc<Vec<u8>>,
     pub(super) durable: Arc<Vec<u8>>,
     /// Ranges that the device cannot read.
@@ -54,7 +55,8 @@ pub(super) struct Contents {
     pub(super) handles: usize,
 }
 
-/// The file of a name, or `None` if it was removed, and the change that made it so.
+/// The durable state of a directory entry: its file, or `None` if it was removed, and the number of
+/// the change that last set it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DurableName {
     pub(super) file: Option<FileId>,
@@ -80,7 +82,7 @@ pub(super) enum Change {
         file: FileId,
         length: u64,
     },
-    /// Atomic.
+    /// An atomic change to one or more directory entries.
     Names {
         to: Vec<(PathBuf, Option<FileId>)>,
         /// Directories that must still be synced before the change is durable.
@@ -90,9 +92,9 @@ pub(super) enum Change {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// The next sync makes it durable.
+    /// The next sync will make the change durable.
     Pending,
-    /// A failed sync marked it as clean.
+    /// A failed sync marked the change as clean, so no later sync will persist it.
     Abandoned,
 }
 
@@ -142,7 +144,7 @@ impl Default for State {
             files: BTreeMap::new(),
             names: BTreeMap::new(),
             durable_names: BTreeMap::new(),
-            // The root and the working directory.
+            // The root and the working directory always exist.
             directories: BTreeSet::from([PathBuf::from("/"), PathBuf::new()]),
             unsynced: Vec::new(),
             locks: BTreeMap::new(),
@@ -152,7 +154,7 @@ impl Default for State {
     }
 }
 
-/// Content of files.
+/// Operations on file contents.
 impl State {
     pub(super) fn contents(&self, file: FileId) -> &Contents {
         self.files.get(&file).expect("a file with a name or a handle exists")
@@ -194,7 +196,8 @@ impl State {
         }
     }
 
-    /// After a failed sync of the file, its changes are never synced.
+    /// Marks the pending changes of a file as clean after a failed sync, so that no later sync
+    /// persists them.
     pub(super) fn abandon_bytes(&mut self, file: FileId) {
         for unsynced in self.unsynced.iter_mut().filter(|unsynced| unsynced.change.is_of(file)) {
             unsynced.fate = Fate::Abandoned;
@@ -223,9 +226,9 @@ impl State {
     }
 }
 
-/// Crashes.
+/// State transitions caused by crashes.
 impl State {
-    /// A process was killed. Its handles and locks are gone.
+    /// Returns the state after the process is killed, which releases its handles and locks.
     pub(super) fn without_process(&self) -> State {
         let mut state = self.clone();
         state.locks.clear();
@@ -234,7 +237,8 @@ impl State {
         state
     }
 
-    /// A power failure left `names` and the content of `files`. All of it is durable.
+    /// Returns the state after a power failure that `names` and `files` survived. Everything in it
+    /// is durable.
     pub(super) fn rebooted(
         &self,
         names: BTreeMap<PathBuf, DurableName>,
@@ -248,7 +252,8 @@ impl State {
             contents.live = contents.durable.clone();
             contents.handles = 0;
         }
-        // A renamed directory may have its old name again.
+        // The crash may have undone a directory rename, so recreate the parents of all surviving
+        // files.
         let holding = live.keys().flat_map(|path| path.ancestors().skip(1)).map(Path::to_owned);
         let directories = self.directories.iter().cloned().chain(holding).collect();
         State {

@@ -1,4 +1,5 @@
-//! The simulated disk itself: what it keeps, what it loses, and that it fails where it is set to.
+//! Tests the simulated disk itself: what survives a crash, what is lost, and that injected faults
+//! hit the intended calls.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -18,7 +19,7 @@ fn new_disk() -> SimDisk {
     disk
 }
 
-/// A new file, nothing of it synced.
+/// Creates a file without syncing its contents or its directory.
 fn create(disk: &SimDisk, name: &str, bytes: &[u8]) -> Arc<dyn DiskFile> {
     let file = disk.open(&path(name), Access::CreateNew { capacity: CAPACITY }).unwrap();
     file.allocate(bytes.len() as u64).unwrap();
@@ -26,7 +27,7 @@ fn create(disk: &SimDisk, name: &str, bytes: &[u8]) -> Arc<dyn DiskFile> {
     file
 }
 
-/// A new file, its bytes and its name synced.
+/// Creates a file and syncs both its contents and its directory.
 fn create_synced(disk: &SimDisk, name: &str, bytes: &[u8]) -> Arc<dyn DiskFile> {
     let file = create(disk, name, bytes);
     file.sync().unwrap();
@@ -34,13 +35,13 @@ fn create_synced(disk: &SimDisk, name: &str, bytes: &[u8]) -> Arc<dyn DiskFile> 
     file
 }
 
-/// The bytes under a name, if it exists.
+/// Returns the contents of the file `name`, if it exists.
 fn found(disk: &SimDisk, name: &str) -> Option<Vec<u8>> {
     let exists = disk.files().iter().any(|(found, _)| *found == path(name));
     exists.then(|| disk.contents(&path(name)))
 }
 
-/// What each plan leaves under a name.
+/// Returns every state in which a crash could leave the file `name`.
 fn outcomes(disk: &SimDisk, name: &str) -> BTreeSet<Option<Vec<u8>>> {
     disk.plans().into_iter().map(|plan| found(&disk.crashed_image(plan), name)).collect()
 }
@@ -53,7 +54,7 @@ fn kind<T>(result: io::Result<T>) -> io::ErrorKind {
     result.err().expect("an error").kind()
 }
 
-/// A bit of everything, one call after the other; stops at the first that fails.
+/// Makes every kind of disk call in sequence, stopping at the first failure.
 fn workload(disk: &SimDisk) -> io::Result<()> {
     let folder = Path::new(FOLDER);
     disk.create_directory(folder)?;
@@ -190,7 +191,7 @@ fn a_rename_between_directories_is_one_change() {
     disk.sync_directory(Path::new(FOLDER)).unwrap();
     assert_eq!(all(&disk), BTreeSet::from([(true, false), (false, true)]), "half of it is synced");
 
-    // A newer file of the old name is not undone by the older rename.
+    // Persisting the earlier rename must not remove a newer file created at the old path.
     create_synced(&disk, "file", b"newer");
     assert_eq!(all(&disk), BTreeSet::from([(true, false), (true, true)]));
     disk.sync_directory(&other).unwrap();
@@ -223,7 +224,7 @@ fn a_directory_is_renamed_with_all_in_it_or_not_at_all() {
     let undone = [true, true, false, false];
     let kept = [false, false, true, true];
     assert_eq!(all(&disk), BTreeSet::from([undone, kept]));
-    // A caller that finds it undone can do it again.
+    // If a crash undoes the rename, the caller can repeat it.
     let image = disk.crashed_image(CrashPlan::LoseUnsynced);
     image.rename(&old, &aside.join("new")).unwrap();
     assert_eq!(places(&image), kept);
@@ -231,7 +232,8 @@ fn a_directory_is_renamed_with_all_in_it_or_not_at_all() {
     assert_eq!(all(&disk), BTreeSet::from([undone, kept]), "half of it is synced");
     disk.sync_directory(Path::new(FOLDER)).unwrap();
     assert_eq!(all(&disk), BTreeSet::from([kept]));
-    // A directory of the old name is another one.
+    // A directory recreated at the old path is a different one, and cannot replace the renamed
+    // directory.
     disk.create_directory(&old).unwrap();
     let error = disk.rename(&old, &aside.join("new")).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::DirectoryNotEmpty);

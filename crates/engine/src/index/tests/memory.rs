@@ -1,10 +1,10 @@
-//! What a key costs.
+//! Measures the index's memory usage per key.
 
 use std::process::Command;
 
 use super::*;
 
-/// Adds keys until there are `keys`.
+/// Inserts keys until the index contains `keys` of them.
 fn grow(index: &Index, keys: u64) {
     for number in index.len()..keys {
         index.writer().insert(KeyHash::of(HashSeed(9), &number.to_le_bytes()), location(number));
@@ -21,7 +21,7 @@ fn a_key_costs_eleven_bytes() {
     }
 }
 
-/// Bytes of memory of this process that no file backs.
+/// Returns this process's anonymous resident memory in bytes.
 fn resident() -> u64 {
     let status = format!("/proc/{}/status", std::process::id());
     let output = Command::new("grep").args(["RssAnon", &status]).output();

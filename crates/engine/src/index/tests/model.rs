@@ -1,4 +1,4 @@
-//! The index against a map, on random steps.
+//! Compares the index with a `HashMap` under random operations.
 
 use std::collections::HashMap;
 
@@ -16,7 +16,8 @@ enum Step {
     Reopen,
 }
 
-/// How keys are hashed: to two tables, all to few tags or nearly each to its own.
+/// Whether test keys collide on a few tags or mostly have distinct tags. In both cases they map to
+/// two tables.
 #[derive(Clone, Copy, Debug)]
 enum Spread {
     FewTags,
@@ -47,7 +48,7 @@ fn steps(keys: u16) -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 0..600)
 }
 
-/// An index, the records it points at, and what it should say.
+/// An index under test, together with its records and a reference model.
 struct Pair {
     index: Index,
     spread: Spread,

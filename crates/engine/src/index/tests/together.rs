@@ -1,4 +1,4 @@
-//! Readers and writers at work at the same time, on real threads.
+//! Stress-tests the index with concurrent readers and writers on real threads.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -6,19 +6,20 @@ use std::thread;
 use super::*;
 
 const READERS: usize = 16;
-/// Keys that exist all the time; only their locations change.
+/// Number of keys that always exist, and whose locations are the only thing that changes.
 const LASTING: u64 = 100;
-/// All keys: more than the lasting ones come and go, so that tables grow and shrink.
+/// Total number of keys. Most are repeatedly inserted and removed, so that the tables grow and
+/// shrink.
 const KEYS: u64 = 2_000;
 const ROUNDS: u64 = 40;
 
 fn key_hash(key: u64) -> KeyHash {
     let spread = key.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
-    // Half of the keys share few tags.
+    // Make half of the keys collide on a few tags.
     hash(key as usize % 3, if key.is_multiple_of(2) { spread } else { spread & 0xe0_0000 })
 }
 
-/// The location of version `version` of `key`, from which both can be read.
+/// Returns a fake location that encodes both `key` and `version`.
 fn record(key: u64, version: u64) -> Location {
     location(version * KEYS + key)
 }
@@ -28,7 +29,7 @@ fn version_of(key: u64, candidate: Location) -> Option<u64> {
     (number % KEYS == key).then_some(number / KEYS)
 }
 
-/// Ends the readers' work even if the writer fails.
+/// Sets a flag when dropped, so that the readers stop even if the writer panics.
 struct SetAtTheEnd<'a>(&'a AtomicBool);
 
 impl Drop for SetAtTheEnd<'_> {
@@ -39,7 +40,8 @@ impl Drop for SetAtTheEnd<'_> {
 
 struct Shared {
     index: Index,
-    /// The version of each key that was put before any later reader started.
+    /// The latest completely written version of each key, which is a lower bound for reads that
+    /// start later.
     done: Vec<AtomicU64>,
     over: AtomicBool,
 }
@@ -51,7 +53,7 @@ impl Shared {
         found.and_then(|location| version_of(key, location))
     }
 
-    /// Gives every key a next version; the keys that do not last exist only half of the time.
+    /// Repeatedly updates the permanent keys while inserting and removing all the others.
     fn write(&self) {
         let _end = SetAtTheEnd(&self.over);
         for version in 1..=ROUNDS {

@@ -1,4 +1,4 @@
-//! Blind writes in stores whose keys collide. Here: reads and writes.
+//! Tests how reads and writes interact with blind writes when key hashes collide.
 
 mod maintenance;
 mod threads;
@@ -27,14 +27,14 @@ fn after_kill(disk: &SimDisk) -> KvStore {
     open(&disk.crashed_image(CrashPlan::KillProcess))
 }
 
-/// Keys with the same hash.
+/// Returns three distinct keys that have the same hash.
 pub(crate) fn twins() -> [String; 3] {
     let hash = |key: &str| KeyHash::of(HashSeed::COLLIDING, key.as_bytes());
     let mut keys = (0..).map(|n| format!("key-{n}")).filter(|key| hash(key) == hash("key-0"));
     std::array::from_fn(|_| keys.next().unwrap())
 }
 
-/// A store in which `key` has the value "old", in a sealed segment that is not in memory.
+/// Creates a store in which `key` has the value "old", in a sealed segment that is not in memory.
 pub(crate) fn with_cold(key: &str) -> (SimDisk, KvStore) {
     let disk = SimDisk::new();
     let store = open(&disk);
@@ -47,7 +47,8 @@ pub(crate) fn with_cold(key: &str) -> (SimDisk, KvStore) {
     (disk, store)
 }
 
-/// A store in which `writer` with the value "new" has displaced the entry of `owner`.
+/// Creates a store in which setting the key `writer` to "new" has displaced the entry of the key
+/// `owner`.
 fn with_displaced(owner: &str, writer: &str) -> (SimDisk, KvStore) {
     let (disk, store) = with_cold(owner);
     let before = disk.cold_reads();
@@ -70,7 +71,7 @@ fn value(store: &KvStore, key: &str) -> Option<String> {
     store.get(key).unwrap().map(|value| String::from_utf8(value).unwrap())
 }
 
-/// The values of `entries`, sorted and joined.
+/// Returns the values of `entries`, sorted and joined with spaces.
 fn values(entries: impl Iterator<Item = Result<crate::Entry>>) -> String {
     let mut values: Vec<_> = entries.map(|entry| entry.unwrap().value).collect();
     values.sort();
@@ -243,7 +244,8 @@ impl Meter for NoSums {
     fn reset(&self) {}
 }
 
-/// Each obstacle appears before the lookup of a write, or between its lookup and its apply.
+/// Each condition that forbids displacement is tested twice: arising before a write's lookup, and
+/// between its lookup and its apply step.
 #[test]
 fn nothing_is_displaced_while_others_need_all_entries() {
     let [a, b, _] = twins();

@@ -1,4 +1,4 @@
-//! The section index of a sealed segment, as a file.
+//! The file format for the section index of a sealed segment.
 //!
 //! ```text
 //!  header   │ magic │ runs u32 │ crc u32 │
@@ -6,8 +6,9 @@
 //!  blocks   │ up to 128 runs, u64 each, in ascending order │ crc u32 │ …
 //! ```
 //!
-//! All numbers are little-endian. The checksums also cover the store, the segment, its end and their
-//! place in the file. The file is never synced: a torn one fails its checks, and is rebuilt.
+//! All numbers are little-endian. Each checksum also covers the store ID, the segment's identity
+//! and length, and its own offset in the file. The file is never synced, because a torn file fails
+//! its checksums and is simply rebuilt.
 
 use std::io;
 use std::ops::Range;
@@ -18,9 +19,9 @@ use crate::log::{Segment, Segments};
 use crate::names::SECTION_INDEX_MAGIC;
 use crate::record::{u32_at, u64_at};
 
-/// Runs in a block.
+/// Maximum number of runs per checksummed block.
 const BLOCK: usize = 128;
-/// Lengths in bytes.
+/// Sizes in bytes of the file's header, table rows, runs and checksums.
 const HEADER: usize = 12;
 const ROW: usize = 4;
 const RUN: usize = 8;
@@ -51,14 +52,15 @@ pub(super) fn write(segments: &Segments, segment: &Segment, runs: &mut [Run]) ->
     }
     let path = segments.names.section_index(segment.id);
     let capacity = bytes.len() as u64;
-    // If an old file stays, the next call fails.
+    // If an old file cannot be removed, creating the new one reports the failure.
     let _ = segments.disk.remove(&path);
     let file = segments.disk.open(&path, Access::CreateNew { capacity })?;
     file.allocate(capacity)?;
     file.write_at(0, &bytes)
 }
 
-/// The runs in all blocks that may have `wanted` sections. `None` if the file is unusable.
+/// Reads the runs from all blocks that may contain `wanted` sections. Returns `None` if the file is
+/// missing or corrupt.
 pub(super) fn read(
     segments: &Segments,
     segment: &Segment,

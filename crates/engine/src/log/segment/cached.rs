@@ -1,11 +1,12 @@
-//! Finds the records of a segment in memory, and brings them there.
+//! Looks up a segment's records in the record cache and the page cache, and loads them on a miss.
 //!
 //! ```text
 //!  record cache ─ no ─▶ page cache ─ no ─▶ may the thread wait? ─ no ─▶ a miss
 //!                                                └ yes ─▶ the mapping waits for the disk
 //! ```
 //!
-//! Only a lookup by key and a fetch of misses fill the record cache. Scans and compaction do not.
+//! Only key lookups and fetches of missed records populate the record cache. Scans and compaction
+//! do not.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,34 +22,36 @@ use crate::record::{self, Header};
 
 /// The smallest page size of all supported systems.
 pub const PAGE: u64 = 4 << 10;
-/// Bytes whose residence one call checks.
+/// Maximum number of bytes whose page cache residency one system call checks.
 const CHECKED_AT_ONCE: u64 = 16 * PAGE;
-/// A direct read takes at least so many bytes.
+/// Minimum size of a direct read in bytes.
 const SHORTEST_READ: u64 = 512;
-/// With each shorter record, the usual length falls by one part in so many.
+/// The estimated record length decays by 1/64 with each shorter record.
 const DECAY: u64 = 64;
 
-/// A record from the record cache. Its checksum was checked when it was read.
+/// A record from the record cache, whose checksum was verified when it was loaded.
 pub struct Cached {
     pub header: Header,
     pub bytes: Arc<[u8]>,
 }
 
-/// Whether the record cache has taken a record.
+/// The outcome of offering a record to the record cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
     Cached,
-    /// The read was too short. Contains the record's length.
+    /// The read did not cover the whole record, whose full length is given.
     NeedsBytes(usize),
     /// The record is too long or corrupt, or there is no cache.
     Rejected,
 }
 
 impl Segment {
-    /// The record at `offset` if the record cache has it. Otherwise the caller reads the file.
+    /// Returns the record at `offset` from the record cache, or `None` if the caller should read it
+    /// from the file.
     ///
     /// # Errors
-    /// [`Error::NotInMemory`] if that would wait for the disk, and this thread must not.
+    /// Returns [`Error::NotInMemory`] if reading the file would block and this thread has
+    /// disallowed that.
     #[inline]
     pub(super) fn cached(&self, guard: &Guard, offset: u64, need: Need) -> Result<Option<Cached>> {
         let bytes = self.memory.cache().and_then(|cache| cache.get(self.place(offset)));
@@ -63,14 +66,14 @@ impl Segment {
         Ok(None)
     }
 
-    /// Whether reads must call [`cached`](Segment::cached) before they use the file.
+    /// Returns whether reads must consult [`cached`](Segment::cached) before accessing the file.
     #[inline]
     pub(super) fn may_be_cold(&self) -> bool {
         self.memory.is_exceeded() || Waiting::is_refused()
     }
 
-    /// Whether the record at `offset` can be read without waiting for the device, as far as the
-    /// operating system knows.
+    /// Returns whether the record at `offset` can be read without waiting for the device, as far as
+    /// the operating system knows.
     pub fn is_resident(&self, guard: &Guard, offset: u64) -> bool {
         self.is_cached(offset) || self.is_in_page_cache(guard, offset)
     }
@@ -83,7 +86,8 @@ impl Segment {
         let file = self.open_file(guard);
         let readable = self.end().saturating_sub(offset);
         let first = readable.min(record::HEADER_LENGTH as u64) as usize;
-        // After a fault, no fetch would change the answer. The read itself reports the error.
+        // Treat a faulted file as resident, because fetching would not help. The read itself will
+        // report any error.
         if first == 0 || file.has_faulted() {
             return true;
         }
@@ -97,13 +101,13 @@ impl Segment {
         })
     }
 
-    /// Whether two records are so close that no page lies between their starts.
+    /// Returns whether two records start within one page of each other in the same segment.
     pub fn are_adjacent(one: &Location, next: &Location) -> bool {
         one.slot() == next.slot() && next.offset().abs_diff(one.offset()) <= PAGE
     }
 
-    /// Notes a miss for each record of a range, unless the page cache has all of them. `run` has
-    /// [adjacent](Segment::are_adjacent) records in ascending order. Returns whether it has.
+    /// Returns whether all records in `run` are in the page cache, and otherwise records a miss for
+    /// each of them. They must be [adjacent](Segment::are_adjacent) and in ascending order.
     pub fn request_run(&self, guard: &Guard, run: &[Location]) -> bool {
         debug_assert!(run.is_sorted());
         let (Some(first), Some(last)) = (run.first(), run.last()) else { return true };
@@ -124,7 +128,8 @@ impl Segment {
     /// Brings a record into the page cache.
     pub fn page_in(&self, guard: &Guard, offset: u64) {
         if !self.is_sealed() {
-            // The mapping of an open segment would also read the hundred pages around a fault.
+            // Request just this page, because a page fault in an open segment would also read about
+            // a hundred surrounding pages.
             self.open_file(guard).will_need(offset, PAGE as usize);
         }
         let _ = self.stored_record(guard, offset, |_, _| ());
@@ -142,14 +147,15 @@ impl Segment {
         }
     }
 
-    /// A read that probably has the whole record at `offset`.
+    /// Returns a read request that is likely to cover the whole record at `offset`.
     pub fn first_read<'g>(&'g self, guard: &'g Guard, offset: u64) -> DirectRead<'g> {
         let usual = self.memory.usual_length.load(Ordering::Relaxed).max(SHORTEST_READ);
         let length = usual.min(self.end().saturating_sub(offset)) as usize;
         DirectRead { file: self.open_file(guard), offset, length }
     }
 
-    /// Adds the record at `offset` to the record cache. `bytes` were read from there on.
+    /// Verifies the record at `offset` and adds it to the record cache. `bytes` must have been read
+    /// starting at that offset.
     pub fn keep(&self, offset: u64, bytes: &[u8]) -> Admission {
         let (Some(cache), Ok(header)) = (self.memory.cache(), Header::decode(bytes)) else {
             return Admission::Rejected;
@@ -179,8 +185,8 @@ impl Segment {
         }
     }
 
-    /// Caches the copy of a record in place of the original, if that is cached. Otherwise each
-    /// compaction would empty the cache. `written` begins with the copy, which is at `to` in this segment.
+    /// Transfers a cache entry from a record in `original` to its copy at offset `to` in this
+    /// segment, so that compaction does not empty the cache. `written` must start with the copy.
     pub fn inherit(&self, original: &Segment, (from, to): (u64, u64), written: &[u8]) {
         if let Some(cache) = self.memory.cache()
             && cache.remove(original.place(from))

@@ -1,14 +1,16 @@
-//! The corrupt records of a segment that reads have met, and the keys that they turned out to have.
+//! Tracks the corrupt records that reads have found in a segment, and any keys recovered for them.
 //!
-//! An index stores no keys, so it can neither replace a record whose key is unreadable, nor sort
-//! another key beside it. With the key from here it can do both. The value stays unreadable.
+//! Indexes store no keys, so they can neither replace a record whose key is unreadable nor order
+//! another key relative to it. A recovered key makes both possible again, although the value
+//! remains unreadable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::error::{Error, Result};
 
-/// Maximum number of offsets that wait to be taken. Later reads find the others again.
+/// Maximum number of corrupt offsets queued for processing. Any others are rediscovered by later
+/// reads.
 const MAX_NOTED: usize = 4096;
 
 #[derive(Debug, Default)]
@@ -25,7 +27,7 @@ impl CorruptRecords {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes the record at `offset`, if `error` says that it is corrupt.
+    /// Queues the record at `offset` if `error` indicates corruption.
     #[cold]
     pub fn note(&self, offset: u64, error: &Error) {
         let noted = &mut self.lock().noted;
@@ -46,7 +48,8 @@ impl CorruptRecords {
         self.lock().keys.get(&offset).cloned()
     }
 
-    /// The key of a record whose read has failed with `error`.
+    /// Returns the recovered key of a corrupt record. Returns `error` if the key is unknown or the
+    /// error is not caused by corruption.
     #[cold]
     pub fn key_despite(&self, offset: u64, error: Error) -> Result<Vec<u8>> {
         if error.is_corruption() { self.key(offset).ok_or(error) } else { Err(error) }

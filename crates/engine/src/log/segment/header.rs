@@ -32,10 +32,12 @@ pub fn encode_header(store: u64, id: SegmentId, born: Sequence, role: Role) -> [
     out
 }
 
-/// Checks that `bytes`, the start of the file at `path`, are the header of the segment `entry`.
+/// Checks that `bytes`, read from the start of the file at `path`, are the header of the segment
+/// that `entry` describes.
 ///
 /// # Errors
-/// [`Error::Corrupt`] or [`Error::NewerFormat`].
+/// Returns [`Error::NewerFormat`] for a valid header of a later version, and [`Error::Corrupt`] for
+/// any other mismatch.
 pub fn check_header(bytes: &[u8], path: &Path, store: u64, entry: &SegmentEntry) -> Result<()> {
     if bytes.get(..8) == Some(&SEGMENT_MAGIC) && bytes.len() >= 12 {
         let version = u32::from_le_bytes([bytes[8], bytes[9], bytes[10], bytes[11]]);
@@ -58,7 +60,7 @@ mod tests {
     use super::*;
     use crate::manifest::State;
 
-    /// The example of `docs/format.md`.
+    /// Checks that the example in `docs/format.md` matches the actual encoding.
     #[test]
     fn the_drawing_is_the_bytes() {
         let bytes = encode_header(1, SegmentId(1), Sequence(1), Role::Log);

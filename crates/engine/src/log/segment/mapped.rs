@@ -1,9 +1,9 @@
-//! Reads many records while a thread is pinned, such as those of a range.
+//! A fast path for reading many records under one epoch pin, as in a range scan.
 //!
-//! The records are in random places of the log, so each costs a cache miss. The CPU handles
-//! only the misses of the next few hundred instructions in parallel. So each record should take few
-//! instructions, and [`MappedRecords`] remembers where the files are mapped. For a single record,
-//! [`Segment::record`] is faster.
+//! The records are scattered across the log, so each one costs a CPU cache miss. The CPU only
+//! overlaps misses that fall within a few hundred instructions, so reading a record must take as
+//! few instructions as possible. [`MappedRecords`] achieves this by caching the address of each
+//! file's mapping. For a single record, [`Segment::record`] is faster.
 
 use super::Segment;
 use crate::cpu_cache::{PREFETCHED_BYTES, prefetch};
@@ -15,14 +15,14 @@ use crate::record::PlainSet;
 
 /// Number of records that are loaded into the CPU cache together.
 pub const GROUP: usize = 32;
-/// Maximum number of segments that are remembered.
+/// Number of segment mappings that a reader caches.
 const REMEMBERED: usize = 8;
 
 /// Reads records from the mappings of their files.
 pub struct MappedRecords<'g> {
     segments: &'g Segments,
     guard: &'g Guard,
-    /// The last segments that were used. Each has a fixed place, by its slot.
+    /// A direct-mapped cache of recently used segments, indexed by slot.
     remembered: [Option<(SegmentSlot, Mapped<'g>)>; REMEMBERED],
 }
 
@@ -31,7 +31,7 @@ pub struct MappedRecords<'g> {
 struct Mapped<'g> {
     segment: &'g Segment,
     file: &'g dyn DiskFile,
-    /// The file up to the end of its last record.
+    /// The mapped contents of the file, up to the end of its last record.
     bytes: &'g [u8],
 }
 
@@ -50,7 +50,7 @@ impl<'g> MappedRecords<'g> {
         }
     }
 
-    /// As [`prefetch`](MappedRecords::prefetch), for a longer record.
+    /// Prefetches like [`prefetch`](MappedRecords::prefetch), but enough bytes for a larger record.
     #[cfg(feature = "server")]
     #[inline]
     pub fn prefetch_block(&mut self, place: Location) {
@@ -58,8 +58,8 @@ impl<'g> MappedRecords<'g> {
         crate::cpu_cache::prefetch_block(start.unwrap_or_default());
     }
 
-    /// As [`prefetch`](MappedRecords::prefetch), for up to [`GROUP`] records. All addresses are
-    /// computed first, so that the CPU translates many of them in parallel.
+    /// Applies [`prefetch`](MappedRecords::prefetch) to up to [`GROUP`] records. All addresses are
+    /// computed first, so that the CPU can translate many of them in parallel.
     pub fn prefetch_group(&mut self, places: &[Location]) {
         let mut starts = [&[0; PREFETCHED_BYTES]; GROUP];
         for (start, place) in starts.iter_mut().zip(places) {
@@ -69,9 +69,9 @@ impl<'g> MappedRecords<'g> {
         starts[..places.len()].iter().for_each(|start| prefetch(*start));
     }
 
-    /// Checks a record and passes it to `take`. Returns `None` if the record is not a [`PlainSet`]
-    /// or not mapped, or if the device failed. Then [`Segment::record`] must read it, and `take` may
-    /// have been called.
+    /// Verifies a record and passes it to `take`. Returns `None` if the record is not a
+    /// [`PlainSet`] or not mapped, or if the device failed. The caller must then fall back to
+    /// [`Segment::record`], even though `take` may already have been called.
     #[inline]
     pub fn read<R>(&mut self, place: Location, take: impl FnOnce(PlainSet<'_>) -> R) -> Option<R> {
         let Mapped { segment, file, bytes } = self.mapped(place)?;

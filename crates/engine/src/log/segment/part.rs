@@ -1,5 +1,5 @@
-//! Reads the header and the key of a record, and a part of its value. The rest of a long record is
-//! read only the first time, see [`checked_parts`](crate::log::checked_parts).
+//! Reads a record's header, its key and part of its value. The rest of a large record is read only
+//! the first time, to verify its checksum (see [`checked_parts`](crate::log::checked_parts)).
 
 use std::ops::Range;
 
@@ -12,24 +12,27 @@ use crate::ids::ValueTag;
 use crate::reclaim::Guard;
 use crate::record::{HEADER_LENGTH, Header, Record};
 
-/// Bytes of the value that belong to the start.
+/// Number of leading value bytes that are read together with the header and key.
 const VALUE_START: usize = 32;
-/// Minimum length of the pieces of a value that have fingerprints, and their maximum number.
+/// Values are fingerprinted in at most `MAX_PIECES` pieces of at least this many bytes.
 const SHORTEST_PIECE: usize = 2 << 10;
 const MAX_PIECES: usize = 256;
 
-/// The bytes of a value that a reader needs. It gets exactly these, or the whole value.
+/// The part of a value that a reader needs. The reader receives either exactly that part or the
+/// whole value.
 #[derive(Clone, Copy)]
 pub enum ValuePart<'p> {
-    /// The first 32 bytes.
+    /// The first 32 bytes of the value.
     Start,
-    /// Those that the function returns for the length of the value. All, if the value has a tag.
+    /// The byte range that the function computes from the value's length. A tagged value is always
+    /// read in full.
     #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers read ranges"))]
     Range(&'p dyn Fn(usize) -> Range<usize>),
 }
 
 impl ValuePart<'_> {
-    /// The wanted range and the length of a piece, if it is worth checking only some pieces.
+    /// Returns the requested range and the piece size, or `None` if verifying individual pieces is
+    /// not worthwhile.
     fn pieces(self, header: &Header) -> Option<(Range<usize>, usize)> {
         let (ValuePart::Range(wanted), length) = (self, header.value_length()) else { return None };
         let wanted = wanted(length);
@@ -40,7 +43,8 @@ impl ValuePart<'_> {
 }
 
 impl Segment {
-    /// As [`record`](Segment::record), but `take` may get only a part of the value.
+    /// Reads a record like [`record`](Segment::record), except that `take` may receive only the
+    /// requested part of the value.
     pub fn part<R>(
         &self,
         guard: &Guard,
@@ -109,7 +113,7 @@ impl Segment {
             .filter(|_| !file.has_faulted())
     }
 
-    /// The fingerprint of the start of a record.
+    /// Computes a fingerprint of a record's position, header, key and first value bytes.
     fn fingerprint(&self, offset: u64, header: &Header, record: &Record<'_>) -> u64 {
         let small =
             [record.kind as u16, record.tag.number().into(), record.keyspace.0, record.shard.0];

@@ -17,14 +17,15 @@ use crate::record::{self, Header, Kind, Malformed, Record, Stored};
 
 /// Bytes of a record that are read before its length is known.
 const FIRST_FETCH: u64 = 512;
-/// Maximum length of a record that takes the fast path, in bytes.
+/// Maximum length in bytes of a record that can be read on the fast path.
 pub(super) const SHORT_RECORD: u64 = 1024;
 
-/// Longer records are read ahead as a whole, because a mapping loads them page by page.
+/// Records larger than this many bytes are read ahead in full, because the mapping would otherwise
+/// load them page by page.
 const LONG_RECORD: usize = 16 << 10;
 
-/// Bytes of two values that are compared before the whole record is read and checked. Most
-/// different values already differ here.
+/// Number of leading value bytes to compare before reading and verifying the whole record. Most
+/// unequal values differ within this prefix.
 const COMPARED_FIRST: usize = 256;
 
 #[inline]
@@ -40,7 +41,7 @@ fn read_bytes(
     }
 }
 
-/// The record of a key that was looked up.
+/// The metadata of the record that a key lookup found.
 #[derive(Clone, Copy, Debug)]
 pub struct Found {
     /// Length of the record in bytes.
@@ -51,13 +52,14 @@ pub struct Found {
 }
 
 impl Found {
-    /// A record of which only the key is known. It has at least this length.
+    /// Creates placeholder metadata for a corrupt record of which only the key is known. The length
+    /// is a lower bound.
     fn corrupt(key: &[u8]) -> Found {
         let length = record::encoded_length(key.len(), 0, None);
         Found { length, sequence: Sequence(0), expires_at: None, kind: Kind::Set }
     }
 
-    /// `None` if the record has another key.
+    /// Returns the record's metadata, or `None` if it belongs to a different key.
     fn of(header: &Header, record: &Record<'_>, key: &[u8]) -> Option<Found> {
         let Record { sequence, expires_at, kind, .. } = *record;
         let length = header.record_length();
@@ -65,19 +67,21 @@ impl Found {
     }
 }
 
-/// How bytes are read.
+/// The mechanism used to read bytes from a segment file.
 #[derive(Clone, Copy)]
 enum Source {
-    /// From the mapping, if there is one.
+    /// Borrow from the memory mapping, if there is one.
     Mapped,
-    /// By a system call, into a buffer.
+    /// Copy into a buffer with a system call.
     Copied,
 }
 
-/// Receives a record on the slower paths. If they were generic, each of a hundred callers would compile them.
+/// A type-erased record callback for the slow paths, which would otherwise be monomorphized for
+/// each of a hundred callers.
 type Take<'a> = &'a mut dyn FnMut(&Header, &Record<'_>);
 
-/// Lets `read` call `take`, and returns the result of the last call.
+/// Passes `take` to `read` as a type-erased callback, and returns the result of its last
+/// invocation.
 #[inline]
 fn last_result<R>(
     mut take: impl FnMut(&Header, &Record<'_>) -> R,
@@ -89,12 +93,13 @@ fn last_result<R>(
 }
 
 impl Segment {
-    /// Reads the record at `offset`, checks it and passes it to `take`. If the device fails during
-    /// the first read, `take` is called twice, and its last result is returned.
+    /// Reads and verifies the record at `offset`, and passes it to `take`. If the device fails
+    /// during the first read, `take` is called a second time and that result is returned.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] if the record is invalid, [`Error::Io`] if it cannot be read,
-    /// [`Error::NotInMemory`] or [`Error::LongRecord`] if this thread must not wait for it.
+    /// Returns [`Error::Corrupt`] if the record is invalid, [`Error::Io`] if it cannot be read, and
+    /// [`Error::NotInMemory`] or [`Error::LongRecord`] if this thread is not allowed to wait for
+    /// it.
     #[inline]
     pub fn record<R>(
         &self,
@@ -118,7 +123,8 @@ impl Segment {
         }
     }
 
-    /// As [`record`](Segment::record), but always reads the file, and waits for it.
+    /// Reads a record like [`record`](Segment::record), but bypasses the record cache and waits for
+    /// the disk if necessary.
     #[inline]
     pub fn stored_record<R>(
         &self,
@@ -132,9 +138,9 @@ impl Segment {
         }
     }
 
-    /// As [`record`](Segment::record), for most records. Returns `None` if the record is longer than
-    /// 1 KiB or cannot be read; then `take` may have been called. There is no `Result`, because
-    /// moving a large `Error` takes time.
+    /// The fast path of [`record`](Segment::record). Returns `None` if the record is longer than 1
+    /// KiB or cannot be read, in which case `take` may already have been called. It avoids `Result`
+    /// because moving the large `Error` type is slow.
     #[inline]
     fn short_record<R>(
         &self,
@@ -156,7 +162,7 @@ impl Segment {
         is_intact.then_some(taken)
     }
 
-    /// Passes a checked record of this segment to `take`, with its value decompressed.
+    /// Decompresses the value of a verified record if necessary, and passes the record to `take`.
     #[inline]
     fn take_plain<R>(
         &self,
@@ -169,21 +175,23 @@ impl Segment {
         Ok(take(header, &record))
     }
 
-    /// As [`record`](Segment::record), for long records and those that cannot be read.
+    /// The slow path of [`record`](Segment::record), which handles large records and reports
+    /// errors.
     #[cold]
     fn any_record(&self, guard: &Guard, offset: u64, mut take: Take<'_>) -> Result<()> {
         self.read_with(guard, |file, source| self.record_from(file, source, offset, &mut take))
             .inspect_err(|error| self.corrupt.note(offset, error))
     }
 
-    /// Whether the file has a valid record at `offset`. Unlike a read, this notes no corruption.
+    /// Returns whether the file contains a valid record at `offset`. Unlike a read, this does not
+    /// record any corruption that it finds.
     pub fn is_intact(&self, guard: &Guard, offset: u64) -> bool {
         let mut ignore = |_: &Header, _: &Record<'_>| ();
         self.read_with(guard, |file, source| self.record_from(file, source, offset, &mut ignore))
             .is_ok()
     }
 
-    /// The header of the record at `offset`. Does not check the checksum, as the rest is not read.
+    /// Reads only the header of the record at `offset`, so the checksum is not verified.
     pub fn header(&self, guard: &Guard, offset: u64) -> Result<Header> {
         if let Some(cached) = self.cached(guard, offset, Need::Record)? {
             return Ok(cached.header);
@@ -196,7 +204,8 @@ impl Segment {
         })
     }
 
-    /// Calls `read` for the mapping, and again for a copy if the mapping fails meanwhile.
+    /// Calls `read` on the memory mapping, and retries with system calls if the mapping has
+    /// faulted.
     #[inline]
     fn read_with<R>(
         &self,
@@ -213,10 +222,11 @@ impl Segment {
         read(file, Source::Copied)
     }
 
-    /// The record at `offset` if it belongs to `key`, or `None` if it has another key.
+    /// Returns the metadata of the record at `offset` if it belongs to `key`, and `None` otherwise.
     ///
-    /// A match needs no checksum, because the bytes equal the key. A mismatch is accepted only if
-    /// the checksum matches. Otherwise corruption could make an existing key appear missing.
+    /// A match needs no checksum, because the stored bytes equal the key. A mismatch is trusted
+    /// only after the checksum has been verified, because corruption could otherwise make an
+    /// existing key appear to be missing.
     pub fn match_key(&self, guard: &Guard, offset: u64, key: &[u8]) -> Result<Option<Found>> {
         if self.may_be_cold()
             && let Some(Cached { header, bytes }) = self.cached(guard, offset, Need::Record)?
@@ -241,7 +251,7 @@ impl Segment {
         })
     }
 
-    /// As [`record`](Segment::record), for the key alone.
+    /// Reads a record like [`record`](Segment::record), but passes only its key to `take`.
     pub fn key<R>(&self, guard: &Guard, offset: u64, take: impl Fn(&[u8]) -> R) -> Result<R> {
         if self.may_be_cold()
             && let Some(Cached { header, bytes }) = self.cached(guard, offset, Need::Record)?
@@ -261,10 +271,11 @@ impl Segment {
         }
     }
 
-    /// Compares the key of the record at `offset` with `key`. As for
-    /// [`match_key`](Segment::match_key), only equal keys need no checksum.
+    /// Compares the key of the record at `offset` with `key`. As in
+    /// [`match_key`](Segment::match_key), the checksum is skipped only if the keys are equal.
     pub fn compare_key(&self, guard: &Guard, offset: u64, key: &[u8]) -> Result<cmp::Ordering> {
-        // Compaction has sorted the survivors, so the search will compare with records nearby.
+        // Segments written by compaction are sorted, so the search is likely to compare nearby
+        // records next.
         let need = if self.role == Role::Survivors { Need::Neighbours } else { Need::Record };
         if self.may_be_cold()
             && let Some(Cached { header, bytes }) = self.cached(guard, offset, need)?
@@ -282,7 +293,7 @@ impl Segment {
             .or_else(|error| Ok(self.corrupt.key_despite(offset, error)?.as_slice().cmp(key)))
     }
 
-    /// As [`match_key`](Segment::match_key), but always checks the checksum.
+    /// Matches a key like [`match_key`](Segment::match_key), but always verifies the checksum.
     pub fn match_key_proven(
         &self,
         guard: &Guard,
@@ -304,7 +315,7 @@ impl Segment {
         Some(Found { length: header.record_length(), sequence, expires_at, kind: header.kind() })
     }
 
-    /// Whether the record at `offset` is intact and has this value.
+    /// Returns whether the record at `offset` is intact and contains exactly `value`.
     pub fn has_value(&self, guard: &Guard, offset: u64, value: &[u8]) -> bool {
         let Ok(header) = self.header(guard, offset) else { return false };
         if header.kind() != Kind::Set || header.value_length() != value.len() {
@@ -330,7 +341,8 @@ impl Segment {
         let start = read_bytes(file, source, offset, readable.min(FIRST_FETCH) as usize);
         let malformed = |why: Malformed| Error::corrupt(&self.path, offset, why.describe());
         let start = match start.map_err(|error| self.read_error(offset, error)) {
-            // The unreadable part may be after the record.
+            // The speculative read may have hit an unreadable area beyond the record, so retry with
+            // just the header.
             Err(error) if error.is_unreadable() => self.fetch(
                 file,
                 source,
@@ -373,7 +385,7 @@ impl Segment {
         bytes.map_err(|error| self.read_error(offset, error))
     }
 
-    /// The error for a failed read.
+    /// Converts an I/O error from a read, treating an unexpected end of file as corruption.
     pub fn read_error(&self, offset: u64, error: io::Error) -> Error {
         if error.kind() == io::ErrorKind::UnexpectedEof {
             return Error::corrupt(&self.path, offset, "the file ends before its data does");

@@ -1,4 +1,4 @@
-//! Creates segments and extends their files, also on a full disk.
+//! Creates segments and extends their files, using the disk reserve if the disk is full.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -13,24 +13,25 @@ use crate::log::segment::{HEADER_LENGTH, Segment, encode_header};
 use crate::manifest::{Role, SegmentEntry, State};
 use crate::record::Salt;
 
-/// A volume that [limits](Segments::fit_to_volume) segments has room for this many.
+/// When the segment size is [limited](Segments::fit_to_volume), it is chosen so that this many
+/// segments fit on the volume.
 const SEGMENTS_IN_VOLUME: u64 = 32;
-/// The lowest such limit in bytes.
+/// Lower bound in bytes for the segment size limit derived from the volume size.
 const LEAST_LIMIT: u64 = 1 << 20;
 
 impl Segments {
-    /// The length at which a segment ends even if it has more capacity, in bytes.
+    /// Returns the length in bytes at which a segment counts as full, even if it has more capacity.
     pub fn size_limit(&self) -> u64 {
         self.size_limit.load(Ordering::Relaxed)
     }
 
-    /// The usual length of a full segment, in bytes.
+    /// Returns the typical length of a full segment in bytes.
     pub fn usual_size(&self) -> u64 {
         self.segment_size.min(self.size_limit())
     }
 
-    /// Limits segments to a small part of the volume. Compaction then frees space in small steps,
-    /// and needs little for its copies.
+    /// Limits the segment size to a small fraction of the volume, so that compaction works in small
+    /// steps and needs little extra space.
     pub fn fit_to_volume(&self) {
         if self.segment_size <= LEAST_LIMIT {
             return;
@@ -46,12 +47,13 @@ impl Segments {
         self.size_limit.store(u64::MAX, Ordering::Relaxed);
     }
 
-    /// Creates an empty segment. Records older than `born` hide nothing in it. On return it is
-    /// durable and in the manifest.
+    /// Durably creates an empty segment and adds it to the manifest. Records with a sequence number
+    /// below `born` must shadow nothing in it.
     ///
     /// # Errors
-    /// [`Error::DiskFull`] if nothing has changed. Any other error raises the fence. So does a full
-    /// disk while the new name of the manifest is synced.
+    /// Returns [`Error::DiskFull`], with nothing changed, if there is not enough space. Any failure
+    /// that leaves the disk in an unknown state fences the store, including running out of space
+    /// while syncing the renamed manifest.
     pub fn create(
         &self,
         role: Role,
@@ -90,7 +92,8 @@ impl Segments {
     /// Extends the file of an open segment to `length` bytes.
     ///
     /// # Errors
-    /// [`Error::DiskFull`] if the file is unchanged; [`Error::Io`].
+    /// Returns [`Error::DiskFull`], leaving the file unchanged, if there is not enough space, and
+    /// [`Error::Io`] on other failures.
     pub fn extend(
         &self,
         segment: &Segment,
@@ -114,15 +117,17 @@ impl Segments {
         grown
     }
 
-    /// Resizes the reserve for a log that has grown by `growth` bytes.
+    /// Resizes the disk reserve for a log that is `growth` bytes larger than it is now.
     ///
     /// # Errors
-    /// [`Error::DiskFull`], [`Error::Io`].
+    /// Returns [`Error::DiskFull`] if the reserve could not be fully restored, and [`Error::Io`] on
+    /// other failures.
     pub fn restore_reserve(&self, growth: u64) -> Result<()> {
         self.reserve.restore(self.shares(0), self.shares(growth))
     }
 
-    /// The shares of the reserve for a log that has grown by `growth` bytes.
+    /// Computes the shares of the disk reserve for a log that is `growth` bytes larger than it is
+    /// now.
     pub fn shares(&self, growth: u64) -> Shares {
         let registry = self.registry();
         let mut log = 0;
@@ -140,7 +145,8 @@ impl Segments {
 
     fn try_to_create(&self, role: Role, capacity: u64, born: Sequence) -> Result<Arc<Segment>> {
         let mut registry = self.registry();
-        // Checked under the lock, as the store may have been closed and opened by another process.
+        // Check the fence under the lock, because the store may have been closed and then opened by
+        // another process.
         self.fence.check()?;
         let entry = SegmentEntry {
             id: registry.next_segment,
@@ -184,7 +190,7 @@ impl Segments {
         let unchanged = |what, error| Failed::Unchanged(Error::io(what, &path, error));
         let file = self.disk.open(&path, Access::CreateNew { capacity }).map_err(|error| {
             match error.kind() {
-                // The owner of the file is unknown.
+                // It is unknown who created the existing file, so it must not be removed.
                 ErrorKind::AlreadyExists => Failed::InDoubt(Error::io("create", &path, error)),
                 _ => unchanged("create", error),
             }

@@ -1,4 +1,4 @@
-//! Changes the content of the manifest, and writes the file.
+//! Updates the contents of the manifest and saves them to disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::log::Segment;
 use crate::log::reserve::{Claim, Released};
 use crate::manifest::{Manifest, Origin};
 
-/// The content of the manifest.
+/// The in-memory state from which the manifest is written.
 #[derive(Debug)]
 pub(super) struct Registry {
     pub(super) by_id: BTreeMap<SegmentId, Arc<Segment>>,
@@ -23,8 +23,8 @@ pub(super) struct Registry {
 }
 
 impl Segments {
-    /// Sets the flag for compression. Call this before a dictionary is written: recovery looks for
-    /// dictionaries only in a store with the flag.
+    /// Sets the compression flag in the manifest. This must precede writing a dictionary, because
+    /// recovery only looks for dictionaries if the flag is set.
     pub fn allow_compression(&self) -> Result<()> {
         let mut registry = self.registry();
         if registry.has_compression {
@@ -34,20 +34,21 @@ impl Segments {
         self.save_or_fence(&registry).inspect_err(|_| registry.has_compression = false)
     }
 
-    /// Writes the manifest with the current version, before the log gets what older builds would misread.
+    /// Rewrites the manifest with the current format version. Call this before logging anything
+    /// that older builds would misread.
     pub fn upgrade_manifest(&self) -> Result<()> {
         self.save_or_fence(&self.registry())
     }
 
-    /// Passes the list of keyspaces to `read`.
+    /// Calls `read` with the keyspace catalog.
     pub fn keyspaces<T>(&self, read: impl FnOnce(&Catalog) -> T) -> T {
         read(&self.registry().keyspaces)
     }
 
-    /// Changes the list of keyspaces. It is durable on return. The caller holds the appender.
+    /// Modifies the keyspace catalog and saves it durably. The caller must hold the appender lock.
     ///
     /// # Errors
-    /// Those of `change`, and as [`save_manifest`](Segments::save_manifest).
+    /// Fails if `change` fails, or in the same cases as [`save_manifest`](Segments::save_manifest).
     pub fn change_keyspaces<T>(&self, change: impl FnOnce(&mut Catalog) -> Result<T>) -> Result<T> {
         let mut registry = self.registry();
         let keyspaces = registry.keyspaces.clone();
@@ -61,7 +62,7 @@ impl Segments {
         changed
     }
 
-    /// Sets the origin of the data.
+    /// Records the progress of a KVS1 conversion in the manifest.
     pub fn set_origin(&self, origin: Origin) -> Result<()> {
         let mut registry = self.registry();
         registry.origin = origin;
@@ -71,8 +72,9 @@ impl Segments {
     /// Writes the manifest with the current state of all segments.
     ///
     /// # Errors
-    /// [`Error::Fenced`], or [`Error::Io`], which raises the fence. [`Error::DiskFull`] raises it
-    /// only after the manifest got its new name.
+    /// Returns [`Error::Fenced`] if the store is already fenced. [`Error::Io`] fences it unless
+    /// nothing was changed, whereas [`Error::DiskFull`] does so only if the new manifest had
+    /// already been renamed into place.
     pub fn save_manifest(&self) -> Result<()> {
         self.save_or_fence(&self.registry())
     }
@@ -119,7 +121,7 @@ impl Segments {
         }
     }
 
-    /// The manifest as it would be written now.
+    /// Builds a manifest from the current state, without writing it.
     pub fn manifest(&self) -> Manifest {
         self.manifest_of(&self.registry())
     }

@@ -1,4 +1,5 @@
-//! The slots by which the index refers to segments: the segment in each slot, and the free slots.
+//! Allocates the slot numbers by which the index refers to segments, and maps them back to
+//! segments.
 
 use std::sync::{Arc, OnceLock};
 
@@ -11,8 +12,8 @@ const CHUNK: usize = 256;
 
 type Chunk = Box<[Published<Arc<Segment>>]>;
 
-/// Maps a [`SegmentSlot`] to its segment, without a lock. The table is allocated in chunks, so that
-/// a small store does not pay for the largest one.
+/// A lock-free map from [`SegmentSlot`] to segment. It is allocated in chunks, so that a small
+/// store does not pay for the maximum size.
 #[derive(Debug)]
 pub(super) struct Table {
     chunks: Box<[OnceLock<Chunk>]>,
@@ -46,7 +47,7 @@ impl Table {
 /// Slots that no reader can refer to any more.
 #[derive(Debug)]
 pub(super) struct FreeSlots {
-    /// These slots still contain their removed segments, which no reader can reach.
+    /// Slots that still hold a removed segment, although no reader can reach it.
     pub(super) left: Vec<SegmentSlot>,
     pub(super) returned: Vec<SegmentSlot>,
     pub(super) never_used: std::ops::Range<u32>,

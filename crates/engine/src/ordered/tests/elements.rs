@@ -1,4 +1,4 @@
-//! Entries with heads, beside those without, against a `BTreeMap`.
+//! Compares the tree with a `BTreeMap`, using a mix of plain entries and collection elements.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,8 @@ fn elements_are_counted_through_all_changes_and_a_checkpoint() {
         let mut model = BTreeMap::new();
         let keys: Vec<_> = (0..if kind == "zeros" { 300 } else { 4000 }).map(key).collect();
         let mut random = Rng::with_seed(seed);
-        // Of ten changes, so many are inserts, and of ten inserts, so many need a head.
+        // Each phase gives the proportion of changes that are inserts and the proportion of inserts
+        // that need a head, both in tenths.
         for (inserts, heads) in [(9, 0), (9, 1), (9, 10), (1, 10), (0, 0), (7, 5)] {
             for _ in 0..keys.len() / 10 {
                 let mut batch = tree.batch();

@@ -1,4 +1,4 @@
-//! Nodes move together after others were removed, and stay reachable meanwhile.
+//! Tests that defragmentation releases memory and that all keys stay reachable while it runs.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -9,14 +9,14 @@ use fastrand::Rng;
 use super::*;
 use crate::reclaim::collect;
 
-/// Free memory that is tolerated, in percent.
+/// The percentage of free memory that is tolerated before defragmentation starts.
 const TOLERATED: u64 = 20;
 
 fn key(number: u64) -> Vec<u8> {
     KINDS[0].1(number)
 }
 
-/// Frees all old nodes. The threads of other tests may keep them for a while.
+/// Frees all retired nodes, retrying because concurrently running tests can delay reclamation.
 fn free_old(tree: &Tree) {
     let is_done = (0..60_000).any(|_| {
         let has_more = tree.collect(10_000);
@@ -29,11 +29,11 @@ fn free_old(tree: &Tree) {
     assert!(is_done, "old nodes are kept");
 }
 
-/// A tree with gaps everywhere, as a snapshot has kept replaced leaves.
+/// Builds a fragmented tree by holding a snapshot while most of its leaves are replaced.
 fn with_gaps(keys: u64) -> (Tree, Log) {
     let tree = Tree::new();
     let mut log = Log::default();
-    // Each leaf has about 45 keys. So most of them get one of the last keys.
+    // A leaf holds about 45 keys, so inserting the final 1/30 of the keys modifies most leaves.
     let last = keys / 30;
     (0..keys - last).for_each(|n| _ = insert(&tree, &mut log, &key(n)));
     free_old(&tree);
@@ -44,12 +44,12 @@ fn with_gaps(keys: u64) -> (Tree, Log) {
     (tree, log)
 }
 
-/// Whether the chunks have little more memory than the nodes need.
+/// Returns whether the allocated memory is close to the size of the live nodes.
 fn is_compact(tree: &Tree) -> bool {
     (tree.bytes() as u64) < live_bytes(tree) * 13 / 10 + (1 << 20)
 }
 
-/// Moves nodes until there is nothing to do. Returns the number of batches.
+/// Runs defragmentation to completion and returns the number of batches that it committed.
 fn gather_all(tree: &Tree) -> u64 {
     let version = |tree: &Tree| tree.writer().published.0.version.0;
     let before = version(tree);
@@ -108,7 +108,8 @@ fn keys_and_moved_records_are_found_while_nodes_move() {
             let snapshot = tree.snapshot();
             assert!(!tree.gather(20, TOLERATED), "copies would need more memory");
             let number = random.u64(..KEYS);
-            // Copies the leaf, so the snapshot has another one.
+            // This insert copies the leaf, so the snapshot no longer shares it with the current
+            // version.
             insert(&tree, &mut log, &key(number));
             let new = relocate(&tree, &mut log, number);
             moved.insert(number, new);

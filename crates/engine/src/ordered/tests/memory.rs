@@ -1,4 +1,4 @@
-//! What a key costs.
+//! Tests of the tree's memory usage per key.
 
 use super::*;
 
@@ -43,7 +43,7 @@ fn a_tree_without_memory_has_no_room_until_keys_are_removed() {
         let mut batch = tree.batch();
         batch.clear();
         batch.commit();
-        // The threads of other tests may keep old nodes for a while.
+        // Retry, because concurrently running tests can delay the reclamation of old nodes.
         aryavarth_testkit::eventually("the tree has room", || {
             crate::reclaim::collect();
             tree.collect(100_000);

@@ -1,4 +1,4 @@
-//! The tree against a `BTreeMap`.
+//! Randomized tests that compare the tree with a `BTreeMap`.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,7 @@ fn compare(tree: &Tree, log: &Log, model: &Model, random: &mut Rng, key: Keys, n
     }
 }
 
-/// Drains chunks, although the tree is small, and moves some nodes out of them.
+/// Forces a defragmentation step, even though the tree is too small to trigger one.
 fn gather(tree: &Tree, random: &mut Rng) {
     let mut writer = tree.writer();
     if !writer.arena.is_draining() {
@@ -53,7 +53,7 @@ fn gather(tree: &Tree, random: &mut Rng) {
     tree.gather(random.usize(1..=40), 0);
 }
 
-/// Random batches of changes, mostly inserts or mostly removes in turns.
+/// Applies random batches, alternating between insert-heavy and removal-heavy phases.
 fn run(key: Keys, seed: u64, numbers: u64, batches: u64) {
     let tree = Tree::new();
     let mut log = Log::default();

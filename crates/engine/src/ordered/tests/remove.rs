@@ -1,9 +1,8 @@
-//! When a remove changes more than its leaf.
+//! Tests of when removing a key merges leaves or rebuilds their parent.
 
 use super::*;
 
-/// Removes `key`. Returns whether the root has other separators afterwards: then all of it was
-/// rebuilt.
+/// Removes `key` and returns whether the root was rebuilt, as shown by a new separator block.
 fn rebuilds_root(tree: &Tree, log: &Log, key: &[u8]) -> bool {
     let separators = || tree.writer().root.top.expect("the tree has keys").separators;
     let before = separators();
@@ -34,11 +33,11 @@ fn a_small_leaf_is_merged_with_a_neighbor_that_has_room() {
     let tree = Tree::new();
     let mut log = Log::default();
     (0..128_u32).for_each(|n| _ = insert(&tree, &mut log, &n.to_be_bytes()));
-    // The second leaf has 30 entries left.
+    // Shrink the second leaf to 30 entries.
     (64..98_u32).for_each(|n| assert!(!rebuilds_root(&tree, &log, &n.to_be_bytes())));
     let mut first = 0..64_u32;
     assert!(first.any(|n| rebuilds_root(&tree, &log, &n.to_be_bytes())));
-    // Both leaves are one now, which is the root.
+    // The two leaves have merged into one, which is now the root.
     assert!(tree.view(&pin()).len() > 30);
     assert_eq!(tree.view(&pin()).root.height, 0);
     check(&tree, &log);

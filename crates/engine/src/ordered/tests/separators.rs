@@ -1,4 +1,4 @@
-//! Inner nodes whose separators begin alike.
+//! Tests lookup speed in inner nodes whose separators share long prefixes.
 
 use std::time::Duration;
 
@@ -6,13 +6,13 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::*;
 
-/// The CPU time of this thread, which other processes do not change.
+/// Returns this thread's CPU time, which excludes time spent running other processes.
 fn now() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// Fills a tree. Returns a function that measures a search for all its keys.
+/// Fills a tree and returns a closure that measures the time to look up all of its keys.
 fn searches(key: Keys) -> impl Fn() -> Duration {
     let tree = Tree::new();
     let mut log = Log::default();
@@ -27,12 +27,13 @@ fn searches(key: Keys) -> impl Fn() -> Duration {
     }
 }
 
-/// The root has separators of all collections. Their heads only have the number of the collection.
+/// When the root spans several collections, the separator heads hold only the collection ID, so
+/// lookups must compare tails. That must not be much slower.
 #[test]
 fn searches_in_several_collections_take_no_longer_than_in_one() {
     let one = searches(|n| element(0, n));
     let several = searches(|n| element(n % 4, n));
-    // In turns, as the speed of a shared machine changes.
+    // Alternate the measurements, because the speed of a shared machine fluctuates.
     let mut ratios: Vec<f64> = (0..15).map(|_| several().div_duration_f64(one())).collect();
     ratios.sort_by(f64::total_cmp);
     assert!(ratios[ratios.len() / 2] < 2.0, "{ratios:?}");

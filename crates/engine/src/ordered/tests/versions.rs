@@ -1,4 +1,4 @@
-//! Old versions, and readers beside the writer.
+//! Tests of snapshots and of readers that run concurrently with the writer.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread;
@@ -59,7 +59,7 @@ fn a_snapshot_keeps_only_its_own_nodes() {
     let one_version = live_bytes(&tree);
     let _snapshot = tree.snapshot();
     (0..3).for_each(|_| set_all());
-    // The threads of other tests may keep old nodes for a while.
+    // Retry, because concurrently running tests can delay the reclamation of old nodes.
     aryavarth_testkit::eventually("only two versions are left", || {
         crate::reclaim::collect();
         tree.collect(1_000_000);
@@ -81,7 +81,8 @@ fn a_moved_record_is_found_in_every_version() {
     assert!(tree.relocate(&key, old, new));
     assert_eq!(tree.view(&pin()).find(&key, &log), Ok(Some(new)));
     assert_eq!(snapshot.view(&pin()).find(&key, &log), Ok(Some(new)));
-    // The record of a removed key exists only for the snapshot.
+    // Once the key is removed, only the snapshot refers to its record, and relocation must still
+    // update it.
     let mut batch = tree.batch();
     batch.remove(&key, &log).unwrap();
     batch.commit();
@@ -91,14 +92,14 @@ fn a_moved_record_is_found_in_every_version() {
     assert!(snapshot.view(&pin()).contains(&key, newest));
 }
 
-/// The writer keeps the sum of all locations: each batch moves one up and another down. Compaction
-/// sets a bit that readers ignore.
+/// Each batch increments one location and decrements another, so readers must always see the same
+/// sum. Simulated compaction toggles a bit that the readers ignore.
 #[test]
 fn readers_see_whole_batches_while_nodes_are_reused() {
     const KEYS: u32 = 3_000;
     const MOVED: u64 = 1 << 39;
     let tree = Tree::new();
-    // No two keys tie, so no record is read.
+    // No real log is needed, because each location encodes its key.
     struct NoLog;
     impl Records for NoLog {
         type Error = ();
@@ -167,7 +168,8 @@ fn old_nodes_are_freed_after_deferred_actions_ran_out_of_order() {
     tree.collect(0);
     await_actions();
 
-    // The actions of two versions expire together. The nested collection runs the later one first.
+    // Make the deferred actions of two versions become runnable together. The nested `collect` then
+    // runs the later one first.
     let guard = crossbeam_epoch::pin();
     collect();
     guard.defer(collect);

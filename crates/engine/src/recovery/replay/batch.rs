@@ -1,4 +1,5 @@
-//! Replays batches: plain ones, entries of replicated logs, and their states.
+//! Replays batches of records: ordinary write batches, replicated log entries, and replicated log
+//! states.
 
 use std::sync::Arc;
 
@@ -16,8 +17,8 @@ use crate::replicated::tables::Place;
 use crate::store::deadline::HeldValues;
 
 impl Recovery<'_> {
-    /// Replays a batch with records at these places. If it is an entry of a replicated log, its
-    /// effects are replayed once the entry is committed.
+    /// Replays a batch, given the offset and length of each record. If the batch is a replicated
+    /// log entry, its effects are deferred until the entry is known to be committed.
     pub(super) fn replay_batch(
         &mut self,
         segment: &Arc<Segment>,
@@ -27,8 +28,8 @@ impl Recovery<'_> {
         let Some((offset, length)) = batch.first().copied() else { return Ok(()) };
         let coverage = Coverage::of(offset, covered);
         let mut first = None;
-        // Pinned only for this record, so that the replay of a large batch can free old nodes of
-        // the index.
+        // Pin for this record only, so that old index nodes can be freed while a large batch is
+        // replayed.
         segment.record(&pin(), offset, |_, record| {
             first = Some((record.kind, record.shard, record.sequence, Vec::new()));
             if !is_of_key(record) {
@@ -59,7 +60,7 @@ impl Recovery<'_> {
                 let due = self.replicated.entry(shard, place, &header, coverage);
                 self.replay_entries(&due)
             }
-            // It was loaded with the segment.
+            // The dictionary was already loaded when the segment was opened.
             Kind::Dictionary => Ok(()),
             Kind::State => {
                 self.count_records(segment, batch)?;
@@ -80,8 +81,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Replays a record of a batch that starts with a state: another state, or an effect written
-    /// with them.
+    /// Replays one record of a batch that begins with a state record. The record is either another
+    /// state or a write made atomically with the states.
     fn replay_with_state(
         &mut self,
         segment: &Arc<Segment>,
@@ -128,7 +129,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Counts records that must not be applied now. Returns the values that they refer to.
+    /// Updates the replay counters for a batch without applying it. Returns holds on the older
+    /// values that its deadline records point to.
     fn count_records(
         &mut self,
         segment: &Arc<Segment>,

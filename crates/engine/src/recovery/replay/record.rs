@@ -1,4 +1,5 @@
-//! Applies one record to the index, unless the index already has a newer one of the key.
+//! Applies a replayed record to the index, unless the index already has a newer record for the same
+//! key.
 
 use std::sync::Arc;
 
@@ -17,10 +18,12 @@ use crate::recovery::{OnCorruption, Recovery};
 use crate::replicated::replay::Coverage;
 
 impl Recovery<'_> {
-    /// Applies a record to the index of its keyspace, unless the index already has a newer record
-    /// of the key, or the keyspace was cleared or dropped since, or a range with the key removed. A
-    /// record that was applied earlier, and is no longer in the index, hides older records during the
-    /// replay.
+    /// Applies a record to its keyspace's index.
+    ///
+    /// The record is skipped if the index has a newer one for the key, or if the key was later
+    /// deleted by a range removal or by clearing or dropping the keyspace. A previously applied
+    /// record that is no longer in the index acts as a tombstone, shadowing older records until
+    /// replay finishes.
     pub(super) fn replay_record(
         &mut self,
         segment: &Arc<Segment>,
@@ -50,7 +53,8 @@ impl Recovery<'_> {
             return Ok(());
         }
         let old = self.newest_of(record, hash, location);
-        // The write may have been acknowledged without reading that record.
+        // An unreadable old record must not fail recovery, because the original write may have been
+        // acknowledged without reading it.
         if old.is_err() && !is_counted && self.displace(record, hash, location)? {
             return Ok(());
         }
@@ -106,8 +110,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Applies a set without reading the record that it replaces, if that record is known to be
-    /// older. Returns whether it did.
+    /// Applies a `Set` without reading the record that it replaces, provided that record is known
+    /// to be older. Returns whether the `Set` was applied.
     fn displace(&mut self, record: &Record<'_>, hash: KeyHash, location: Location) -> Result<bool> {
         if record.kind != Kind::Set
             || self.on_corruption == OnCorruption::Skip
@@ -121,7 +125,8 @@ impl Recovery<'_> {
         let guard = pin();
         let Some(keyspace) = self.keyspaces.get(record.keyspace, &guard) else { return Ok(false) };
         let found = blind::displaceable(&self.segments, keyspace, (hash, record.key), &guard);
-        // A record that is replayed may be newer, or a tombstone.
+        // Only displace a record from before the replay start, because a replayed record may be
+        // newer or may be a tombstone.
         let found = found.filter(|(segment, old)| {
             self.checkpoint.get(&segment.id).is_some_and(|it| old.offset() < it.replay_start())
         });
@@ -135,14 +140,15 @@ impl Recovery<'_> {
         Ok(true)
     }
 
-    /// Verifies the displaced entries. Those with unreadable records stay displaced: the writes
-    /// that replaced them may have been acknowledged without reading them.
+    /// Verifies the index entries that were replaced without reading their records. Entries with
+    /// unreadable records stay unverified, because the writes that replaced them may also have been
+    /// acknowledged without reading them.
     pub(in crate::recovery) fn verify_displaced(&mut self) -> Result<()> {
         self.displaced_bytes = 0;
         unless_unreadable(blind::verify_all(&self.segments, &self.keyspaces))
     }
 
-    /// Reports corruption if the manifest does not name the keyspace of a record.
+    /// Reports corruption if a record belongs to a keyspace that the manifest does not list.
     fn check_keyspace(
         &mut self,
         segment: &Segment,
@@ -157,8 +163,8 @@ impl Recovery<'_> {
         self.note_corruption(Error::corrupt(&segment.path, offset, detail))
     }
 
-    /// Counts a replaced record as stale. Also counts its separate value, unless the new record has
-    /// the same [`ValuePlace`].
+    /// Counts a replaced record as stale. A separately stored value is also counted, unless the new
+    /// record still refers to it through the same [`ValuePlace`].
     fn count_stale(&self, old: &Old, kept: Option<ValuePlace>) {
         let guard = pin();
         let segment = self.segments.get(old.location, &guard).expect("it was just read");
@@ -173,7 +179,7 @@ impl Recovery<'_> {
         }
     }
 
-    /// The current record of the same key in the index.
+    /// Returns the record that the index currently holds for the same key as `record`.
     fn newest_of(&self, record: &Record<'_>, hash: KeyHash, own: Location) -> Result<Option<Old>> {
         let guard = pin();
         let mut old = None;
@@ -205,8 +211,8 @@ impl Recovery<'_> {
             {
                 return read;
             }
-            // The record was overwritten later. Writers may do that if only its value is corrupt,
-            // and not its key.
+            // The corrupt record was later overwritten. Writers allow that if only the value is
+            // damaged, so match on the key alone.
             let found = segment.match_key(&guard, location.offset(), record.key)?;
             let sequence = Sequence(0);
             let kind = Kind::Set;
@@ -220,8 +226,8 @@ impl Recovery<'_> {
         Ok(old)
     }
 
-    /// Whether the record at `location`, from the checkpoint, is older than the log record at
-    /// `own`, which the checkpoint does not cover.
+    /// Returns whether the record at `location` is covered by the checkpoint, and is therefore
+    /// older than the uncovered log record at `own`.
     fn precedes(&self, location: Location, guard: &Guard, own: Location) -> bool {
         let segment = |location| self.segments.get(location, guard);
         let (Some(old), Some(new)) = (segment(location), segment(own)) else { return false };
@@ -230,25 +236,25 @@ impl Recovery<'_> {
     }
 }
 
-/// A record found through the index.
+/// The record that the index currently holds for a key being replayed.
 struct Old {
     location: Location,
     length: u64,
     sequence: Sequence,
     kind: Kind,
-    /// The place of its value, if the record itself does not hold it.
+    /// A pointer to the value, if it is stored in another record.
     value: Option<ValuePlace>,
 }
 
-/// Whether a record replaces another one with the same key and sequence.
+/// Returns whether a record should replace another with the same key and sequence number.
 fn takes_place_of(new: Kind, old: Kind, coverage: Coverage) -> bool {
-    // Of two copies, the later one is used, as the earlier one may exist only to hide older
-    // records. If a value was merged with its newer deadline, it may no longer be where the
-    // `Deadline` record refers to.
+    // Prefer the later of two copies, because the earlier one may exist only to shadow older
+    // records. Also prefer a `Set` to a `Deadline`: once a value has been merged with its newer
+    // deadline, the `Deadline` record's pointer may dangle.
     let is_preferred = matches!(
         (new, old),
         (Kind::Set, Kind::Set | Kind::Deadline) | (Kind::Deadline, Kind::Deadline)
     );
-    // A record that was applied earlier, and is no longer in the index, must not return.
+    // A record that was already applied and has since left the index must not be resurrected.
     is_preferred && coverage == Coverage::Unknown
 }

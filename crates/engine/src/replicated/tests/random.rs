@@ -1,5 +1,5 @@
-//! Random steps on three replicated logs and on what is written beside them, as snapshots are: after each the store
-//! must have what a map has.
+//! A randomized test that mixes operations on three replicated logs with direct writes, such as
+//! snapshot installs. After every step, the store's contents must match an in-memory model.
 //!
 //! ```text
 //!  log 0: append, apply, truncate, purge ─┐
@@ -28,14 +28,14 @@ use crate::{
 const SHARDS: Range<u16> = 0..3;
 const KEYS: Range<u8> = 0..6;
 
-/// What becomes of a key.
+/// A randomly generated change to one key.
 #[derive(Clone, Copy, Debug)]
 enum Effect {
     Set {
         length: usize,
         lives: Option<u64>,
     },
-    /// Gives it the value that it has, or had when the last entry was applied, until another moment.
+    /// Rewrites the key's most recently applied value with a new expiry time.
     Again {
         lives: Option<u64>,
     },
@@ -48,29 +48,30 @@ type Effects = Vec<(u8, Effect)>;
 enum Step {
     /// Appends an entry to a log.
     Append(u16, Effects),
-    /// Applies all entries of a log but so many.
+    /// Applies a shard's entries, except for the given number at the end.
     Apply(u16, usize),
-    /// Takes back all entries that are not applied but so many.
+    /// Truncates a shard's unapplied entries, keeping the given number.
     Truncate(u16, usize),
-    /// Lets go of all entries that are applied but so many.
+    /// Purges a shard's applied entries, keeping the given number.
     Purge(u16, usize),
-    /// Writes to keys that are of no log.
+    /// Writes directly to keys that belong to no replicated log.
     Write(Effects),
-    /// Has a snapshot take the place of a log and its values.
+    /// Replaces a shard's log and values with a snapshot.
     Install(u16, Effects),
-    /// Drops a replica and its values, and makes another one.
+    /// Removes a replica and its values, and creates a new one.
     Replace(u16),
-    /// Lets so many milliseconds pass.
+    /// Advances the clock by the given number of milliseconds.
     Pass(u64),
     Checkpoint,
     Compact,
-    /// Compacts one segment, as is done in the background.
+    /// Compacts one segment, as background compaction would.
     CompactOne,
-    /// The same, killed when all is copied: what was copied is there twice.
+    /// Kills the process after compaction has copied a segment, which leaves duplicate records.
     CutCompaction,
-    /// Kills the process. Of these logs it is known only later again what is committed.
+    /// Kills the process. The listed shards do not relearn their commit index until they are next
+    /// used.
     Kill(BTreeSet<u16>),
-    /// Syncs, and then takes away the power.
+    /// Syncs and then simulates a power failure.
     PowerCut,
 }
 
@@ -106,11 +107,11 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A value, and the moment at which it expires.
+/// A value and its expiry time.
 type Value = (String, Option<u64>);
 type Values = BTreeMap<String, Value>;
 
-/// A batch, and what it does.
+/// A write batch and its expected effect on the model.
 #[derive(Clone, Debug, Default)]
 struct Change {
     batch: WriteBatch,
@@ -133,15 +134,15 @@ impl Change {
     }
 }
 
-/// What a log should be.
+/// The expected state of one replicated log.
 #[derive(Debug, Default)]
 struct Log {
     values: Values,
-    /// The entries that are kept.
+    /// The entries that have been neither purged nor truncated.
     entries: VecDeque<(EntryId, Change)>,
-    /// How many of them are applied.
+    /// Number of retained entries that have been applied.
     applied: usize,
-    /// The last that is not kept.
+    /// The last purged entry.
     base: Option<EntryId>,
 }
 
@@ -156,7 +157,8 @@ impl Log {
     }
 }
 
-/// Opens a store in which keys collide and sets skip old records.
+/// Opens a store with colliding hashes and no memory budget, so that writes skip reading the
+/// records that they replace.
 fn open_cold(disk: &SimDisk) -> KvStore {
     let options = Options::tiny().memory_budget(0).durability(Durability::Os).colliding_hashes();
     KvStore::open_with("/store", options.disk(std::sync::Arc::new(disk.clone()))).unwrap()
@@ -165,15 +167,17 @@ fn open_cold(disk: &SimDisk) -> KvStore {
 struct World {
     open: fn(&SimDisk) -> KvStore,
     disk: SimDisk,
-    /// Never closed: one that has panicked cannot be, and a kill is what is tried here.
+    /// The store under test. It is never closed, because the test simulates kills and because a
+    /// store that has panicked cannot be closed.
     store: ManuallyDrop<KvStore>,
     logs: BTreeMap<u16, Log>,
-    /// Those that have applied less than they had before the last kill.
+    /// The shards that have not yet reapplied everything that they had applied before the last
+    /// kill.
     behind: BTreeSet<u16>,
-    /// The values of no log.
+    /// The expected values of the keys that belong to no replicated log.
     unlogged: Values,
     now: u64,
-    /// So that no value comes twice, and each truncation begins another term.
+    /// A counter that makes every value unique and provides a new term after each truncation.
     count: u64,
 }
 
@@ -315,7 +319,8 @@ impl World {
         }
     }
 
-    /// As a replica installs a snapshot: the values first, then everything older goes, then the log begins again.
+    /// Installs a snapshot the way a replica does: writes the new values, removes the old ones, and
+    /// resets the log.
     fn install(&mut self, shard: u16, effects: &Effects) {
         let mut change = self.change(&shard.to_string(), effects);
         let log = self.logs.get_mut(&shard).unwrap();
@@ -325,7 +330,7 @@ impl World {
         change.apply(&mut log.values);
         let index = log.last().map_or(EntryIndex(7), |last| last.index.next());
         let base = EntryId { term: Term(self.count), index };
-        // What goes with the end of it, as what the replica knows of itself.
+        // Write one key atomically with the reset, as a replica does with its own metadata.
         let key = format!("{shard}:itself");
         let value = base.index.0.to_string();
         let mut writes = ResetWrites::default();
@@ -361,7 +366,8 @@ impl World {
         }
     }
 
-    /// What was known to be committed before a kill may be more than the store knows.
+    /// Reapplies the entries that had been applied before a kill, because the recovered commit
+    /// index may be lower.
     fn catch_up(&self, shard: u16) {
         if let Some(id) = self.logs[&shard].last_applied() {
             self.store.create_replica(ShardId(shard)).unwrap().apply(id.index).unwrap();
@@ -416,7 +422,8 @@ fn random_steps_leave_what_a_map_has() {
     }
 }
 
-/// The commit of the last entry is only in memory when compaction finds the value replaced.
+/// Compaction finds that a value has been replaced while the commit of the replacing entry exists
+/// only in memory.
 #[test]
 fn a_value_stays_while_a_restart_can_uncover_the_record_that_refers_to_it() {
     let set = |key, length| (key, Effect::Set { length, lives: None });
@@ -445,7 +452,8 @@ fn a_value_stays_while_a_restart_can_uncover_the_record_that_refers_to_it() {
     run(&steps);
 }
 
-/// The value is gone already. The record that hides the reference to it is in another segment.
+/// A deadline record points to a value that has already been compacted away, so the record that
+/// shadows it from another segment must be kept.
 #[test]
 fn a_record_stays_while_a_restart_can_uncover_an_older_one_without_a_value() {
     let entry = |effect| [Step::Append(0, vec![(0, effect)]), Step::Apply(0, 0)];
@@ -457,7 +465,8 @@ fn a_record_stays_while_a_restart_can_uncover_an_older_one_without_a_value() {
         entry(effect).iter().for_each(|step| world.take(step));
         (0..8).for_each(|_| world.take(&Step::Write(vec![(1, set(800))])));
     }
-    // As if these had too little stale data.
+    // Exclude the segments with deadline records from compaction, as if they had too little stale
+    // data.
     let segments = world.store.contents().segments.all();
     segments.iter().filter(|it| it.has_deadlines()).for_each(|it| it.pause_compaction(None));
     world.take(&Step::Purge(0, 0));

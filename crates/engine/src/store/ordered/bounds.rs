@@ -2,13 +2,13 @@
 
 use std::ops::{self, Bound, RangeBounds};
 
-/// A range of keys, such as `"a".."b"`, `key..`, `..=key` or `..`. A pair of [`Bound`]s can also
+/// A range of keys, such as `"a".."b"`, `key..`, `..=key` or `..`. Use a pair of [`Bound`]s to
 /// exclude the start.
 ///
-/// With [`RangeBounds`] alone, the compiler could not infer the type of the keys in `..` and in
-/// ranges of references.
+/// This trait exists because, with [`RangeBounds`] alone, the compiler could not infer the key type
+/// for `..` or for ranges of references.
 pub trait KeyRange {
-    /// Start and end.
+    /// Returns the start and end bounds of the range.
     fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>);
 }
 
@@ -39,7 +39,7 @@ key_ranges!(
     (Bound<K>, Bound<K>),
 );
 
-/// The bounds of a range, with their keys.
+/// The bounds of a key range, holding owned copies of the keys.
 #[derive(Clone, Debug)]
 pub struct Owned([Bound<Vec<u8>>; 2]);
 
@@ -50,7 +50,7 @@ impl Owned {
     }
 
     pub fn of_prefix(prefix: &[u8]) -> Owned {
-        // The smallest string that is greater than all with the prefix.
+        // Compute the smallest byte string that is greater than every key with this prefix.
         let mut end = prefix.to_vec();
         while end.pop_if(|last| *last == u8::MAX).is_some() {}
         let end = match end.last_mut() {
@@ -63,24 +63,24 @@ impl Owned {
         Owned([Bound::Included(prefix.to_vec()), end])
     }
 
-    /// Start and end.
+    /// Returns the start and end bounds as borrowed slices.
     pub fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
         let [start, end] = &self.0;
         (start.as_ref().map(Vec::as_slice), end.as_ref().map(Vec::as_slice))
     }
 
-    /// Excludes `key`, and everything before it.
+    /// Narrows the range to start just after `key`.
     pub fn start_after(&mut self, key: &[u8]) {
         exclude(&mut self.0[0], key);
     }
 
-    /// Excludes `key`, and everything after it.
+    /// Narrows the range to end just before `key`.
     pub fn end_before(&mut self, key: &[u8]) {
         exclude(&mut self.0[1], key);
     }
 }
 
-/// Replaces a bound, without a new allocation if possible.
+/// Sets `bound` to exclude `key`, reusing its allocation if possible.
 fn exclude(bound: &mut Bound<Vec<u8>>, key: &[u8]) {
     let mut bytes = match std::mem::replace(bound, Bound::Unbounded) {
         Bound::Included(old) | Bound::Excluded(old) => old,

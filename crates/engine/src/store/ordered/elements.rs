@@ -1,5 +1,6 @@
-//! Searches in a keyspace whose records are [elements](crate::ValueTag::ELEMENT) and
-//! [blocks](crate::ValueTag::BLOCK). Most of them read no record.
+//! Lookups in a keyspace whose records are collection [elements](crate::ValueTag::ELEMENT) or
+//! [blocks](crate::ValueTag::BLOCK) of elements. Most of them are answered from the index without
+//! reading the log.
 
 use std::cmp::Ordering;
 
@@ -10,10 +11,11 @@ use crate::log::segment::MappedRecords;
 use crate::ordered::{Content, Cut, Head, Records};
 use crate::store::Keyspace;
 
-/// Number of records by which loads into the CPU cache are ahead.
+/// How many records ahead to prefetch into the CPU cache.
 const AHEAD: usize = 4;
 
-/// A record in an [`OrderedView`], as far as the index knows it. Only valid for that view.
+/// The index entry of a record in an [`OrderedView`]. It is valid only for the view that returned
+/// it.
 #[derive(Clone, Copy, Debug)]
 pub struct Indexed {
     location: Location,
@@ -25,19 +27,20 @@ impl Indexed {
         Indexed { location, head }
     }
 
-    /// Whether the record is a block.
+    /// Returns whether the record is a block of elements.
     #[inline]
     pub fn is_block(&self) -> bool {
         self.head.is_block()
     }
 
-    /// Number of elements in the record.
+    /// Returns the number of elements in the record.
     #[inline]
     pub fn elements(&self) -> u64 {
         self.head.elements()
     }
 
-    /// Whether the record is a block whose key begins with `prefix`, which has at most 22 bytes.
+    /// Returns whether the record is a block whose key begins with `prefix`. The prefix must be at
+    /// most 22 bytes long.
     #[inline]
     pub fn is_block_in(&self, prefix: &[u8]) -> bool {
         self.is_block() && self.head.with_start(|start| start.starts_with(prefix))
@@ -45,24 +48,26 @@ impl Indexed {
 }
 
 impl OrderedView<'_> {
-    /// The record with the greatest key that is at most `key`, and whether it has this key.
+    /// Returns the record with the greatest key less than or equal to `key`, and whether it is an
+    /// exact match.
     #[inline]
     pub fn floor(&self, key: &[u8]) -> Result<Option<(Indexed, bool)>> {
         let found = self.tree.floor(key, self.records)?;
         Ok(found.map(|(found, is_equal)| (Indexed::new(found), is_equal)))
     }
 
-    /// Number of elements in the records whose keys are less than `key`.
+    /// Returns the total number of elements in the records whose keys are less than `key`.
     pub fn elements_before(&self, key: &[u8]) -> Result<u64> {
         self.tree.elements_before(key, self.records)
     }
 
-    /// The record with the element of this rank, from 0, and the number of the element in it.
+    /// Returns the record that contains the element with the given zero-based rank, and the
+    /// element's index within it.
     pub fn nth_element(&self, rank: u64) -> Option<(Indexed, usize)> {
         self.tree.nth_element(rank).map(|(found, number)| (Indexed::new(found), number))
     }
 
-    /// The records with keys in `from..to`, from one end on.
+    /// Iterates over the records with keys in `from..to`, starting at the given `end` of the range.
     pub fn between<'a>(
         &'a self,
         (from, to): (&'a [u8], &'a [u8]),
@@ -105,8 +110,8 @@ impl OrderedView<'_> {
         }
     }
 
-    /// Passes the key and the value of a record to `take`. It may be called twice; the last result
-    /// is returned.
+    /// Calls `take` with a record's key and value. `take` may be called twice, in which case the
+    /// last result is returned.
     #[inline]
     pub fn content<T>(
         &self,
@@ -119,7 +124,8 @@ impl OrderedView<'_> {
         segment.record(guard, location.offset(), |_, record| take(record.key, record.value))
     }
 
-    /// Prepares to read these records of `keyspace`, so that they wait for the disk or for memory together.
+    /// Prefetches the given records, so that their disk reads and cache misses overlap, and returns
+    /// a reader for them.
     pub fn read_together<'r>(
         &self,
         keyspace: &Keyspace,
@@ -133,7 +139,7 @@ impl OrderedView<'_> {
     }
 }
 
-/// Reads records in the order in which [`OrderedView::read_together`] has got them.
+/// Reads records in the order in which they were passed to [`OrderedView::read_together`].
 pub struct RecordsReader<'v> {
     view: &'v OrderedView<'v>,
     mapped: MappedRecords<'v>,
@@ -141,10 +147,10 @@ pub struct RecordsReader<'v> {
 }
 
 impl RecordsReader<'_> {
-    /// As [`OrderedView::content`].
+    /// Calls `take` with the key and value of the next record, like [`OrderedView::content`].
     ///
     /// # Panics
-    /// If all records were read.
+    /// Panics if all records have already been read.
     #[inline]
     pub fn read_next<T>(&mut self, mut take: impl FnMut(&[u8], &[u8]) -> T) -> Result<T> {
         self.places.as_slice().get(AHEAD).inspect(|later| self.mapped.prefetch_block(**later));

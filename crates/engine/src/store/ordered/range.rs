@@ -1,4 +1,7 @@
-//! Iterates over a range of an ordered keyspace, from both ends.
+//! A double-ended iterator over a range of an ordered keyspace.
+//!
+//! Entries are read in batches (a "stretch" in the diagram), each of which is copied from a single
+//! version of the index.
 //!
 //! ```text
 //!  from ─▶ ▪▪▪▪▪▪▪▪│                      │▪▪▪▪▪▪▪▪ ◀─ to
@@ -6,8 +9,8 @@
 //!          from one version of the index
 //! ```
 //!
-//! Between two stretches, nothing is pinned or locked. The next one starts behind the last key. So a
-//! stretch ends with a record whose key can be read.
+//! Nothing is pinned or locked between batches. Each batch resumes after the last key of the
+//! previous one, so a batch must end with a record whose key is readable.
 
 use std::ops;
 
@@ -26,57 +29,57 @@ use crate::store::reader::EntryRef;
 use crate::store::snapshot::Snapshot;
 use crate::store::{Entry, Keyspace};
 
-/// Number of records in the first stretch.
+/// Number of records in the first batch that a range iterator reads.
 const FIRST: usize = 16;
 const MOST: usize = 1024;
-/// A later stretch has a third as many records as all before it. The caller may stop at any
-/// entry, and then the rest of the stretch was read for nothing.
+/// Later batches are sized by dividing the number of records requested so far by this value. That
+/// limits the wasted reads when the caller stops early.
 const PART_OF_READ: usize = 3;
 
-/// Iterates over the keys in a range, in order. Created by [`Keyspace::range`] and
+/// An iterator over the entries in a key range, in order. Created by [`Keyspace::range`] and
 /// [`Keyspace::prefix`].
 ///
-/// It blocks no writer. Up to 1024 entries are read at a time, each time from one moment: with all
-/// changes of a batch or none. Writes after that moment are visible only in keys that are read
-/// later. A range whose start is after its end is empty.
+/// The iterator does not block writers. It reads up to 1024 entries at a time, each time from a
+/// consistent view that includes either all or none of any write batch. Later writes are visible
+/// only in entries that have not been read yet. A range whose start is after its end is empty.
 ///
-/// The iterator allocates memory for each entry. [`next_ref`](Range::next_ref) does not, so it is
-/// several times as fast for small entries.
+/// Using it as an `Iterator` allocates memory for every entry. [`next_ref`](Range::next_ref) avoids
+/// that, and is several times faster for small entries.
 #[derive(Debug)]
 pub struct Range {
     keyspace: Keyspace,
-    /// `None` to read the newest state.
+    /// The snapshot to read from, or `None` to read the latest state.
     snapshot: Option<Snapshot>,
-    /// What is not read yet.
+    /// The part of the key range that has not been read yet.
     rest: Owned,
-    /// The ranks of `rest` in the version that was read last.
+    /// The cached ranks of `rest` in the most recently read version of the index.
     ranks: Option<Ranks>,
-    /// Whether nothing more is read, because `rest` is empty or reading has failed.
+    /// Whether reading has finished, either because `rest` is empty or because of an error.
     is_read: bool,
-    /// Entries from the start of the range on, and from its end on.
+    /// The entries buffered from the front and from the back of the range.
     ready: [Stretch; 2],
-    /// The stretch that has the current entry, and its number there.
+    /// The buffer that holds the current entry, and the entry's index in it.
     current: (End, usize),
-    /// Maximum number of records in the next stretch.
+    /// Maximum number of records to read in the next batch.
     length: usize,
-    /// The sum of the former values of `length`.
+    /// Total number of records requested by earlier batches.
     requested: usize,
     values: Values,
 }
 
-/// The ranks of some keys in a version of the index.
+/// A range of ranks, together with the index version in which it is valid.
 #[derive(Clone, Debug)]
 struct Ranks {
     version: Version,
     ranks: ops::Range<u64>,
 }
 
-/// An end of a range.
+/// One of the two ends of a key range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// The smallest key.
+    /// The end with the smallest key.
     Start = 0,
-    /// The greatest key.
+    /// The end with the greatest key.
     End = 1,
 }
 
@@ -85,7 +88,7 @@ impl End {
         if self == End::Start { End::End } else { End::Start }
     }
 
-    /// The next record from this end on.
+    /// Moves the cursor one entry away from this end, and returns that entry's location.
     fn step(self, cursor: &mut Cursor<'_>) -> Option<Location> {
         if self == End::Start { cursor.next() } else { cursor.previous() }
     }
@@ -107,12 +110,12 @@ impl Range {
         }
     }
 
-    /// The same range of a snapshot.
+    /// Makes the range read from `snapshot` instead of the latest state.
     pub(in crate::store) fn of_snapshot(self, snapshot: &Snapshot) -> Range {
         Range { snapshot: Some(snapshot.clone()), ..self }
     }
 
-    /// The rest of the keys, without copying their values.
+    /// Converts this into an iterator over the remaining keys, which does not copy their values.
     pub fn keys(self) -> Keys {
         Keys::from(self.without_values())
     }
@@ -121,7 +124,7 @@ impl Range {
         Range { values: Values::Omitted, ..self }
     }
 
-    /// The next entry, borrowed from the range. `None` at the end. Later entries follow an error.
+    /// Returns the next entry, borrowed from the iterator, or `None` at the end of the range.
     ///
     /// ```
     /// # use aryavarth::{Keyspace, KvStore};
@@ -138,37 +141,38 @@ impl Range {
     /// ```
     ///
     /// # Errors
-    /// If an entry cannot be read. The next call skips it.
+    /// Fails if an entry cannot be read. The next call continues with the following entry.
     #[inline]
     pub fn next_ref(&mut self) -> Result<Option<EntryRef<'_>>> {
         Ok(self.step(End::Start)?.then(|| self.entry()))
     }
 
-    /// As [`next_ref`](Range::next_ref), from the end of the range on.
+    /// Returns the next entry from the back of the range, borrowed as in
+    /// [`next_ref`](Range::next_ref).
     ///
     /// # Errors
-    /// As [`next_ref`](Range::next_ref).
+    /// Fails in the same way as [`next_ref`](Range::next_ref).
     #[inline]
     pub fn next_back_ref(&mut self) -> Result<Option<EntryRef<'_>>> {
         Ok(self.step(End::End)?.then(|| self.entry()))
     }
 
-    /// The first or last entry.
+    /// Returns just the first or last entry of the range, without reading ahead.
     pub(in crate::store) fn only(mut self, end: End) -> Result<Option<Entry>> {
         self.length = 1;
         self.copy_next(end).transpose()
     }
 
-    /// A copy of the next entry from an end on.
+    /// Returns an owned copy of the next entry from the given end.
     fn copy_next(&mut self, end: End) -> Option<Result<Entry>> {
         let moved = self.step(end);
         moved.map(|moved| moved.then(|| self.keyspace.contents().copy(self.entry()))).transpose()
     }
 
-    /// Moves to the next entry from an end on. Returns `false` if there is none.
+    /// Advances to the next entry from the given end. Returns `false` if there is none.
     ///
     /// # Errors
-    /// If an entry cannot be read. The next call skips it.
+    /// Fails if an entry cannot be read. The next call continues with the following entry.
     #[inline]
     fn step(&mut self, end: End) -> Result<bool> {
         while self.ready[end as usize].is_empty() && !self.is_read {
@@ -185,14 +189,14 @@ impl Range {
         Ok(true)
     }
 
-    /// The entry to which [`step`](Range::step) has moved.
+    /// Returns the entry that [`step`](Range::step) last advanced to.
     #[inline]
     fn entry(&self) -> EntryRef<'_> {
         let (stretch, number) = self.current;
         self.ready[stretch as usize].entry(number, self.keyspace.number())
     }
 
-    /// Reads the next stretch from one end on.
+    /// Refills the buffer at the given end of the range.
     fn load(&mut self, end: End) {
         let mut stretch = std::mem::take(&mut self.ready[end as usize]);
         match retry_if_file_gone(|| self.read(end, &mut stretch)) {
@@ -218,7 +222,8 @@ impl Range {
         self.ready[end as usize] = stretch;
     }
 
-    /// Replaces the content of `stretch`. Returns the ranks of the keys behind it.
+    /// Reads the next batch of entries into the buffer, replacing its contents. Returns the ranks
+    /// of the keys that remain unread.
     fn read(&self, end: End, stretch: &mut Stretch) -> Result<Ranks> {
         stretch.clear();
         let contents = self.keyspace.contents();
@@ -262,7 +267,7 @@ impl Range {
         Ok(Ranks { version: view.version(), ranks })
     }
 
-    /// The cursor at an end of `rest`, and the ranks of its keys.
+    /// Returns a cursor at the given end of the unread range, and the ranks of that range.
     fn seek<'v>(
         &self,
         view: &View<'v>,
@@ -292,10 +297,10 @@ impl Range {
         )
     }
 
-    /// Adds a record to a stretch.
+    /// Reads one record into the buffer.
     ///
     /// # Errors
-    /// If the file of the record was removed meanwhile. Other errors are added to the stretch.
+    /// Fails if the record's file was removed concurrently. Other errors are stored in the buffer.
     #[inline]
     fn read_record(
         &self,
@@ -313,8 +318,8 @@ impl Range {
         self.read_other_record(place, guard, stretch)
     }
 
-    /// As [`read_record`](Range::read_record), for all records: long ones, those that expire, and
-    /// those that cannot be read.
+    /// The slow path of [`read_record`](Range::read_record), which handles long, expiring and
+    /// unreadable records.
     #[cold]
     fn read_other_record(
         &self,
@@ -325,7 +330,8 @@ impl Range {
         let contents = self.keyspace.contents();
         let start = stretch.length();
         let read = contents.segment(place, guard).record(guard, place.offset(), |_, record| {
-            // If the device fails, this is called twice, and so is `copy`.
+            // Discard any earlier copy, because this closure and `copy` are called again after a
+            // device error.
             stretch.truncate(start);
             if self.is_expired(record.expires_at) {
                 stretch.skip(record.key);
@@ -350,7 +356,8 @@ impl Range {
 impl Iterator for Range {
     type Item = Result<Entry>;
 
-    /// The next key, or an error for one key that cannot be read. Later keys follow.
+    /// Returns the next entry, or an error if it cannot be read. Iteration can continue after an
+    /// error.
     fn next(&mut self) -> Option<Result<Entry>> {
         self.copy_next(End::Start)
     }

@@ -1,5 +1,5 @@
-//! Entries of a range that were read at one moment. Their keys and values are in one buffer, without
-//! an allocation for each.
+//! A buffer of range entries that were read from one version of the index. All keys and values
+//! share a single allocation.
 
 use std::ops::Range;
 
@@ -9,27 +9,28 @@ use crate::record::{PlainSet, Record};
 use crate::store::iterate::Values;
 use crate::store::reader::EntryRef;
 
-/// Bytes of keys and values after which a stretch is full.
+/// Total size of keys and values, in bytes, at which the buffer is full.
 const MOST_BYTES: usize = 1 << 20;
 
-/// Bytes of the key and value of a record for which memory is reserved.
+/// The assumed size of one key and value in bytes, used when reserving memory.
 const USUAL_LENGTH: usize = 128;
 
-/// The entries, in the order in which they were read.
+/// A buffer of entries, in the order in which they were read.
 #[derive(Debug, Default)]
 pub struct Stretch {
-    /// An error is boxed because moving a large `Result` takes time.
+    /// The buffered entries and read errors. Errors are boxed because moving a large `Result` is
+    /// slow.
     entries: Vec<Result<Copied, Box<Error>>>,
-    /// The entries that were not taken yet.
+    /// The indexes of the entries that have not been consumed yet.
     left: Range<usize>,
     /// The keys and values of the entries.
     bytes: Vec<u8>,
-    /// The key of the last record. `None` if it cannot be read.
+    /// The position of the last record's key in `bytes`, or `None` if that key could not be read.
     last_key: Option<Range<usize>>,
 }
 
-/// An entry whose key and value are in the bytes of a [`Stretch`]: from `start` to `middle`, and
-/// from there to `end`.
+/// An entry stored in a [`Stretch`]. Its key occupies the bytes `start..middle`, and its value
+/// `middle..end`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Copied {
     start: usize,
@@ -41,7 +42,7 @@ pub struct Copied {
 }
 
 impl Stretch {
-    /// Removes everything, but keeps the memory.
+    /// Empties the buffer, keeping its allocated memory.
     pub fn clear(&mut self) {
         self.entries.clear();
         self.left = 0..0;
@@ -49,7 +50,8 @@ impl Stretch {
         self.last_key = None;
     }
 
-    /// Copies a record behind the others. It becomes an entry with [`push`](Stretch::push).
+    /// Appends a record's bytes to the buffer. Pass the result to [`push`](Stretch::push) to add it
+    /// as an entry.
     #[inline]
     pub fn copy(&mut self, record: &Record<'_>, values: Values) -> Copied {
         let start = self.bytes.len();
@@ -62,7 +64,8 @@ impl Stretch {
         Copied { start, middle, end: self.bytes.len(), tag, version, expires_at }
     }
 
-    /// As [`copy`](Stretch::copy), with one move of memory.
+    /// Appends a simple record like [`copy`](Stretch::copy), using a single memory copy for its key
+    /// and value.
     #[inline]
     pub fn copy_plain(&mut self, record: PlainSet<'_>, values: Values) -> Copied {
         let PlainSet { content, key_length, tag, sequence: version } = record;
@@ -74,24 +77,25 @@ impl Stretch {
         Copied { start, middle, end, tag, version, expires_at: None }
     }
 
-    /// Reserves memory for more records of the usual length.
+    /// Reserves space for `records` more records of typical size.
     pub fn reserve(&mut self, records: usize) {
         self.entries.reserve(records);
         self.bytes.reserve(records * USUAL_LENGTH);
     }
 
-    /// Removes all copies from `start` on, a former [length](Stretch::length).
+    /// Discards the bytes after `start`, which must be an earlier [length](Stretch::length) of the
+    /// buffer.
     pub fn truncate(&mut self, start: usize) {
         self.bytes.truncate(start);
     }
 
-    /// Number of bytes of keys and values.
+    /// Returns the total size of the buffered keys and values in bytes.
     #[inline]
     pub fn length(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Adds the entry of the record that was copied last.
+    /// Adds the most recently copied record as an entry.
     #[inline]
     pub fn push(&mut self, entry: Copied) {
         self.last_key = Some(entry.start..entry.middle);
@@ -99,7 +103,7 @@ impl Stretch {
         self.left.end += 1;
     }
 
-    /// Ends with a record that is not shown, because it has expired. Its key is copied.
+    /// Skips an expired record, saving its key so that reading can resume after it.
     pub fn skip(&mut self, key: &[u8]) {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(key);
@@ -113,13 +117,13 @@ impl Stretch {
         self.left.end += 1;
     }
 
-    /// The key of the last record. `None` if it cannot be read, or if there is no record.
+    /// Returns the key of the last record, or `None` if it was unreadable or there is no record.
     #[inline]
     pub fn last_key(&self) -> Option<&[u8]> {
         self.last_key.clone().map(|key| &self.bytes[key])
     }
 
-    /// Whether no more should be read, to save memory.
+    /// Returns whether the buffer has reached its size limit and ends with a readable key.
     #[inline]
     pub fn is_full(&self) -> bool {
         self.bytes.len() >= MOST_BYTES && self.last_key.is_some()
@@ -130,13 +134,13 @@ impl Stretch {
         self.left.is_empty()
     }
 
-    /// Takes the first entry that is left. Returns its number.
+    /// Consumes the first remaining entry and returns its index.
     #[inline]
     pub fn take_first(&mut self) -> Option<Result<usize, Box<Error>>> {
         self.left.next().map(|number| self.check(number))
     }
 
-    /// Takes the last entry that is left. Returns its number.
+    /// Consumes the last remaining entry and returns its index.
     #[inline]
     pub fn take_last(&mut self) -> Option<Result<usize, Box<Error>>> {
         self.left.next_back().map(|number| self.check(number))
@@ -151,7 +155,8 @@ impl Stretch {
         std::mem::replace(entry, Ok(Copied::default())).map(|_| number)
     }
 
-    /// The entry with this number. It is empty if it could not be read, or does not exist.
+    /// Returns the entry at index `number`, or an empty entry if it was unreadable or does not
+    /// exist.
     #[inline]
     pub fn entry(&self, number: usize, keyspace: KeyspaceNumber) -> EntryRef<'_> {
         let entry = self.entries.get(number).and_then(|entry| entry.as_ref().ok());

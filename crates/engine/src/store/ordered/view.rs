@@ -1,7 +1,8 @@
-//! Several searches in one version of an ordered keyspace.
+//! Runs several lookups against the same version of an ordered keyspace.
 //!
-//! A server merges its uncommitted writes with the keys of the store, which may apply these writes
-//! at any moment. So all ranks from which it computes a result must belong to the same version.
+//! The server merges its uncommitted writes with the store's keys, and the store may apply those
+//! writes at any time. All ranks that contribute to one result must therefore come from the same
+//! version.
 
 use crate::error::Result;
 use crate::log::keys::LogKeys;
@@ -10,10 +11,11 @@ use crate::record::Record;
 use crate::store::contents::Contents;
 use crate::store::reader::EntryRef;
 
-/// One version of an ordered keyspace. Expired keys count until the store removes them.
+/// A consistent view of one version of an ordered keyspace. Expired keys are counted until the
+/// store removes them.
 ///
 /// # Errors
-/// A method fails if it cannot read a record that it needs.
+/// Methods fail if they cannot read a record that they need.
 pub struct OrderedView<'v> {
     pub(super) contents: &'v Contents,
     pub(super) tree: View<'v>,
@@ -31,13 +33,14 @@ impl<'v> OrderedView<'v> {
 }
 
 impl OrderedView<'_> {
-    /// The number of this version. Later versions of the same keyspace have greater ones.
+    /// Returns the version number, which increases with each change to the keyspace.
     pub fn version(&self) -> u64 {
         self.tree.version().0
     }
 
-    /// Passes the entry with this rank, from 0, to `take`. `None` if there is none, or if it has
-    /// expired. `take` may be called twice; the last result is returned.
+    /// Calls `take` with the entry that has the given zero-based rank. Returns `None` if there is
+    /// no such entry or it has expired. `take` may be called twice, in which case the last result
+    /// is returned.
     pub fn entry_at<T>(
         &self,
         rank: u64,

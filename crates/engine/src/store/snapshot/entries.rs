@@ -1,11 +1,12 @@
-//! Iterates over a hashed keyspace at the moment of a snapshot.
+//! Iterates over a snapshot of a hashed keyspace.
 //!
 //! ```text
 //!  tables ──▶ entries, sorted by location ──▶ read in the order of the log, except changed keys
 //!   history ─▶ keys changed since ──────────▶ looked up one by one
 //! ```
 //!
-//! Locations stay valid as long as the snapshot, so no search is repeated.
+//! Record locations stay valid for the lifetime of the snapshot, so unchanged keys need no second
+//! index lookup.
 
 use std::collections::{BTreeSet, HashSet};
 use std::ops::Range;
@@ -23,33 +24,33 @@ use crate::store::contents::retry_if_file_gone;
 use crate::store::iterate::{CHUNK, MAX_CHUNKS, Values};
 use crate::store::{Entry, Keyspace};
 
-/// The entries of a hashed keyspace when a snapshot began.
+/// An iterator over the entries that a hashed keyspace had when a snapshot was taken.
 #[derive(Debug)]
 pub struct FormerEntries {
     snapshot: Snapshot,
     keyspace: Keyspace,
     prefix: Vec<u8>,
     values: Values,
-    /// `None`: all sections.
+    /// The key sections to visit, or `None` for all of them.
     sections: Option<Range<u16>>,
-    /// A chunk is complete when it has at least this many keys.
+    /// The number of keys at which a chunk stops loading more hash tables.
     chunk_size: usize,
-    /// `None` after the last table.
+    /// The next hash table to load, or `None` after the last one.
     next_table: Option<TableNumber>,
-    /// The entries of some tables, in the order of the log.
+    /// The record locations from the currently loaded hash tables, in log order.
     chunk: ReadQueue,
-    /// The hashes of keys in these tables that have changed since.
+    /// The hashes of the keys in the loaded tables that have changed since the snapshot.
     changed: HashSet<KeyHash>,
-    /// The keys with these hashes.
+    /// The keys whose hashes are in `changed`, which must be looked up individually.
     changed_keys: BTreeSet<Vec<u8>>,
-    /// Whether the displaced entries of the index were verified.
+    /// Whether the index's displaced entries have been verified yet.
     is_verified: bool,
 }
 
-/// What an entry in a chunk is.
+/// The result of reading one record from the current chunk.
 enum Found {
     Entry(Entry),
-    /// A key that has changed, or whose hash equals that of a changed one.
+    /// A key that has changed since the snapshot, or that has the same hash as one that has.
     Changed(Vec<u8>),
 }
 
@@ -75,7 +76,8 @@ impl FormerEntries {
         FormerEntries { values: Values::Omitted, ..self }
     }
 
-    /// Skips most keys of other sections without reading them.
+    /// Restricts iteration to the given key sections, so that most other keys are skipped without
+    /// being read.
     pub fn within(self, sections: Range<u16>) -> FormerEntries {
         FormerEntries { sections: Some(sections), ..self }
     }
@@ -90,7 +92,7 @@ impl FormerEntries {
         self.changed_keys.clear();
     }
 
-    /// Loads the next tables, at least one.
+    /// Loads the index entries of one or more hash tables into the next chunk.
     fn load_chunk(&mut self) -> Result<()> {
         self.snapshot.check()?;
         let former = self.snapshot.find(&self.keyspace)?;
@@ -128,7 +130,8 @@ impl FormerEntries {
             let key = self.read(record, |record| record.key.to_vec())?;
             self.changed_keys.insert(key);
         }
-        // After its end, the locations may belong to other segments.
+        // Check again, because once the snapshot is invalidated, the locations may refer to
+        // different segments.
         self.snapshot.check()
     }
 
@@ -144,7 +147,8 @@ impl FormerEntries {
         })
     }
 
-    /// Reads an entry of the chunk. `None` if it is not shown.
+    /// Reads one record of the chunk. Returns `None` if it does not match the prefix or has
+    /// expired.
     fn read_entry(&self, location: Location) -> Result<Option<Found>> {
         let contents = self.snapshot.contents();
         let prefix = &self.prefix;
@@ -175,7 +179,7 @@ impl FormerEntries {
         self.snapshot.read(&self.keyspace, key, &mut |record| values.entry(contents, record))
     }
 
-    /// The next entry. `None` if the next key is not shown, or if there is none.
+    /// Performs one step of the iteration. Returns `None` if that step produced no entry.
     fn step(&mut self) -> Result<Option<Entry>> {
         if let Some(location) = self.chunk.pop(&self.snapshot.contents().segments) {
             return Ok(match self.read_entry(location)? {
@@ -194,7 +198,8 @@ impl FormerEntries {
     }
 }
 
-/// Removes the entries from a sorted chunk that are known to be of other sections.
+/// Removes from the sorted `chunk` the locations that are known to be outside the `wanted`
+/// sections.
 pub(super) fn skip_other_sections(
     segments: &Segments,
     wanted: &[Range<u16>],

@@ -1,4 +1,4 @@
-//! Lists the records of a keyspace at the moment of a snapshot, for exports.
+//! Lists the record locations of a keyspace in a snapshot, for use by exports.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -11,8 +11,8 @@ use crate::reclaim::pin;
 use crate::store::Keyspace;
 
 impl Snapshot {
-    /// The records of all keys of a keyspace, in any order. They include expired keys. Also returns
-    /// the errors of changed keys that cannot be read.
+    /// Returns the record locations of all keys in `keyspace`, including expired keys, in no
+    /// particular order. Also returns an error for each changed key that cannot be read.
     pub(in crate::store) fn locations(
         &self,
         keyspace: &Keyspace,
@@ -36,7 +36,8 @@ impl Snapshot {
         Ok((locations, failed))
     }
 
-    /// Adds the records that a table had before change `start` to `locations`.
+    /// Appends to `locations` the records that a hash table contained before the change numbered
+    /// `start`.
     pub(super) fn list_table(
         &self,
         former: &FormerKeyspace,
@@ -61,7 +62,8 @@ impl Snapshot {
         locations.extend(former.collect::<BTreeSet<Location>>());
     }
 
-    /// The record that the key of `record` had at the moment of the snapshot.
+    /// Reads the key stored at `record`, and returns the location that this key had when the
+    /// snapshot was taken.
     fn former_record(&self, former: &FormerKeyspace, record: Location) -> Result<Option<Location>> {
         let guard = pin();
         self.check()?;

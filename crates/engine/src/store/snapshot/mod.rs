@@ -1,4 +1,9 @@
-//! Reads of all keyspaces at one moment.
+//! Consistent point-in-time snapshots of all keyspaces.
+//!
+//! Taking a snapshot briefly locks all indexes but copies no data. An ordered index is
+//! copy-on-write, so it only has to retain its current root. A hash index is updated in place, so
+//! it starts recording the previous entry of each key that changes. Segment files are retained even
+//! if compaction removes them.
 //!
 //! ```text
 //!               begins: all indexes are locked for a moment       later
@@ -7,8 +12,8 @@
 //!  segments     from now on, removed files are kept               read as before
 //! ```
 //!
-//! Nothing is copied when a snapshot begins. Writers pay only while one exists: a note for each key
-//! that they change first. See `index::history` and `snapshots`.
+//! Writers incur extra cost only while a snapshot exists: one history entry for the first change to
+//! each key. See `index::history` and `snapshots`.
 
 mod entries;
 mod locations;
@@ -38,18 +43,19 @@ use crate::record::Record;
 use crate::store::contents::{Contents, retry_if_file_gone};
 use crate::store::iterate::Iter;
 
-/// All keyspaces of a store at one moment: a read transaction.
+/// A read-only transaction: a consistent point-in-time view of all keyspaces in a store.
 ///
-/// It has each batch and each transaction as a whole or not at all, and all writes that returned
-/// before it began. Later writes, removals and expiries do not change it. It blocks no writer and no
-/// reader, can be used by several threads, and clones refer to the same moment.
+/// A snapshot includes every write that returned before it was taken, and includes each batch or
+/// transaction either completely or not at all. Later writes, removals and expirations do not
+/// affect it. It blocks neither readers nor writers and can be shared between threads. Clones refer
+/// to the same snapshot.
 ///
-/// The store keeps old data for it, so drop it when it is no longer needed. If that exceeds the
-/// limits [`snapshot_time`](crate::Options::snapshot_time),
+/// The store retains old data for a snapshot, so drop it as soon as it is no longer needed. If it
+/// exceeds [`snapshot_time`](crate::Options::snapshot_time),
 /// [`snapshot_space`](crate::Options::snapshot_space) or
-/// [`snapshot_memory`](crate::Options::snapshot_memory), or if the disk is full, the snapshot ends, and
-/// its reads fail with [`Error::SnapshotEnded`]. The store is not closed before the snapshot is
-/// dropped, unless [`close`](crate::KvStore::close) is called.
+/// [`snapshot_memory`](crate::Options::snapshot_memory), or if the disk is full, the snapshot is
+/// invalidated and its reads fail with [`Error::SnapshotEnded`]. A snapshot keeps the store open,
+/// unless [`close`](crate::KvStore::close) is called explicitly.
 ///
 /// ```
 /// # use aryavarth::{Keyspace, KvStore};
@@ -72,32 +78,34 @@ use crate::store::iterate::Iter;
 /// ```
 ///
 /// # Errors
-/// Reads have the errors of [`Keyspace::get`]. They also return [`Error::SnapshotEnded`] after the
-/// end of the snapshot, and [`Error::OtherStore`] for a keyspace of another store.
+/// Reads can fail like [`Keyspace::get`]. They also return [`Error::SnapshotEnded`] once the
+/// snapshot has been invalidated, and [`Error::OtherStore`] for a keyspace of another store.
 #[derive(Clone)]
 pub struct Snapshot(Arc<Begun>);
 
 struct Begun {
     open: Arc<Open>,
     number: u64,
-    /// Keys that had not expired then exist in the snapshot.
+    /// The time at which the snapshot was taken. Keys that had not expired by then remain visible.
     now: UnixMillis,
-    /// Sorted by number.
+    /// The state of each keyspace when the snapshot was taken, sorted by keyspace number.
     keyspaces: Vec<FormerKeyspace>,
 }
 
-/// A keyspace as it was.
+/// The state of one keyspace when a snapshot was taken.
 struct FormerKeyspace {
     state: Arc<KeyspaceState>,
-    /// Without the keys whose entries were displaced.
+    /// The number of keys in the snapshot, excluding those whose index entries were displaced by
+    /// colliding writes.
     len: u64,
-    /// Number of displaced entries that had been restored. `None` if no entry was displaced.
+    /// The index's count of restored entries when the snapshot was taken, or `None` if no displaced
+    /// entries awaited verification.
     restored: Option<u64>,
     version: FormerIndex,
 }
 
 enum FormerIndex {
-    /// The number of the first change after the snapshot.
+    /// The position in the hash index's history of the first change after the snapshot.
     Hashed(u64),
     Ordered(KeptVersion),
 }
@@ -109,14 +117,15 @@ impl fmt::Debug for Snapshot {
 }
 
 impl Snapshot {
-    /// Begins a snapshot.
+    /// Takes a snapshot of all keyspaces.
     ///
     /// # Errors
-    /// [`Error::Closed`].
+    /// Returns [`Error::Closed`] if the store is closed.
     pub(super) fn begin(open: &Arc<Open>) -> Result<Snapshot> {
         let contents = &open.core.contents;
         contents.check_open()?;
-        // Begins before the indexes are read, so that no segment that they refer to is deleted.
+        // Register the snapshot before reading the indexes, so that no segment they refer to can be
+        // deleted.
         let snapshots = &contents.segments.snapshots;
         let number = snapshots.begin(contents.segments.disk.monotonic());
         let guard = pin();
@@ -152,7 +161,7 @@ impl Drop for Begun {
                 (FormerIndex::Hashed(_), KeyIndex::Ordered(_)) => {}
             }
         }
-        // Otherwise the maintenance thread does this, because it may take long.
+        // Cleanup can be slow, so leave it to the maintenance thread if there is one.
         if self.open.core.options.maintenance != Maintenance::Background {
             contents.segments.delete_unneeded();
             contents.keyspaces.free_history();
@@ -160,43 +169,46 @@ impl Drop for Begun {
     }
 }
 
-/// Reads. Each takes a keyspace of the same store; a [`KvStore`](crate::KvStore) stands for its default keyspace. A
-/// keyspace that was created later is empty.
+/// Read operations. Each takes a keyspace of the same store, or a [`KvStore`](crate::KvStore) for
+/// its default keyspace. A keyspace created after the snapshot appears empty.
 impl Snapshot {
-    /// The value of `key`, or `None`.
+    /// Returns the value of `key` in this snapshot, or `None` if the key did not exist.
     pub fn get(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
         self.read(keyspace, key.as_ref(), &mut |record| record.value.to_vec())
     }
 
-    /// The value of `key` with its version and expiry time.
+    /// Returns the value of `key` in this snapshot, together with its version and expiry time.
     pub fn get_entry(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Entry>> {
         self.read(keyspace, key.as_ref(), &mut |record| self.contents().entry(record))
     }
 
-    /// Whether `key` has a value.
+    /// Returns whether `key` exists in this snapshot.
     pub fn contains(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<bool> {
         Ok(self.read(keyspace, key.as_ref(), &mut |_| ())?.is_some())
     }
 
-    /// Number of keys. Includes keys that had expired, but were not removed yet.
+    /// Returns the number of keys in `keyspace`, including those that had expired but had not been
+    /// removed yet.
     ///
     /// # Errors
-    /// [`Error::OtherStore`]. Those of reads, if it reads records as [`Keyspace::len`] does.
+    /// Returns [`Error::OtherStore`] for a keyspace of another store. Like [`Keyspace::len`], this
+    /// may have to read records, in which case it can fail like any read.
     pub fn len(&self, keyspace: &Keyspace) -> Result<u64> {
         let Some(former) = self.find(keyspace)? else { return Ok(0) };
         let Some(before) = former.restored else { return Ok(former.len) };
         self.verify_displaced(former)?;
-        // Nothing is displaced during a snapshot, so it has all keys that were restored since.
+        // No entries are displaced while a snapshot exists, so every key restored since it was
+        // taken belongs to it.
         let restored = former.state.index.restored() - before;
         self.check().map(|()| former.len + restored)
     }
 
-    /// Whether there are no keys.
+    /// Returns whether `keyspace` has no keys in this snapshot.
     pub fn is_empty(&self, keyspace: &Keyspace) -> Result<bool> {
         Ok(self.len(keyspace)? == 0)
     }
 
-    /// Iterates over all keys: in their order if the keyspace is ordered.
+    /// Iterates over all entries of `keyspace`, in key order if the keyspace is ordered.
     pub fn iter(&self, keyspace: &Keyspace) -> Iter {
         self.iter_prefix(keyspace, "")
     }
@@ -210,11 +222,11 @@ impl Snapshot {
     }
 }
 
-/// For servers, which read without copies.
+/// Additional operations for servers, such as zero-copy reads.
 #[cfg(feature = "server")]
 impl Snapshot {
-    /// Passes the entry of `key` to `take`. `None` if the key had no value. `take` may be called twice; the
-    /// last result is returned.
+    /// Calls `take` with the entry for `key`, or returns `None` if the key did not exist. `take`
+    /// may be called twice, in which case the last result is returned.
     pub fn read_entry<R>(
         &self,
         keyspace: &Keyspace,
@@ -224,8 +236,8 @@ impl Snapshot {
         self.read(keyspace, key, &mut |record| take(EntryRef::of(record)))
     }
 
-    /// As [`iter`](Snapshot::iter), but may skip keys of other
-    /// [sections](crate::KvStore::index_sections), without reading them.
+    /// Iterates like [`iter`](Snapshot::iter), but may skip keys outside the given
+    /// [sections](crate::KvStore::index_sections) without reading them.
     pub fn iter_sections(&self, keyspace: &Keyspace, sections: std::ops::Range<u16>) -> Iter {
         match keyspace.kind() {
             KeyspaceKind::Hashed => FormerEntries::new(self, keyspace, b"").within(sections).into(),
@@ -233,7 +245,8 @@ impl Snapshot {
         }
     }
 
-    /// Whether the snapshot has exceeded its limits, so that its reads fail.
+    /// Returns whether the snapshot has been invalidated for exceeding its limits, so that its
+    /// reads fail.
     pub fn has_ended(&self) -> bool {
         matches!(self.check(), Err(Error::SnapshotEnded))
     }
@@ -244,7 +257,8 @@ impl Snapshot {
         &self.0.open.core.contents
     }
 
-    /// Fails if the data of the snapshot may be gone. Call this after reading, too.
+    /// Fails if the snapshot's data may have been discarded. Call this both before and after
+    /// reading.
     pub(super) fn check(&self) -> Result<()> {
         self.contents().check_open()?;
         let has_ended = self.contents().segments.snapshots.limits.has_ended(self.0.number);
@@ -261,7 +275,7 @@ impl Snapshot {
         if is_same { Ok(()) } else { Err(Error::OtherStore) }
     }
 
-    /// Ensures that the tables of an index have all keys.
+    /// Verifies any displaced index entries, so that the hash tables contain every key.
     fn verify_displaced(&self, former: &FormerKeyspace) -> Result<()> {
         if former.restored.is_some() {
             self.check()?;
@@ -270,10 +284,11 @@ impl Snapshot {
         Ok(())
     }
 
-    /// The keyspace as it was. `None` if it did not exist.
+    /// Returns the snapshot's state for `keyspace`, or `None` if the keyspace did not exist yet.
     fn find(&self, keyspace: &Keyspace) -> Result<Option<&FormerKeyspace>> {
         self.check_store(keyspace)?;
-        // The number may have belonged to another keyspace.
+        // Compare identities too, because the keyspace number may have been reused since the
+        // snapshot.
         let is_it = |former: &&FormerKeyspace| Arc::ptr_eq(&former.state, &keyspace.state);
         Ok(self.find_number(keyspace.number()).filter(is_it))
     }
@@ -284,13 +299,14 @@ impl Snapshot {
         found.ok().map(|place| &all[place])
     }
 
-    /// The version of the value of `key`.
+    /// Returns the version that `key` has in this snapshot.
     pub(super) fn version(&self, number: KeyspaceNumber, key: &[u8]) -> Result<Option<Sequence>> {
         let Some(former) = self.find_number(number) else { return Ok(None) };
         self.read_former(former, key, &mut |record| record.sequence)
     }
 
-    /// The entry at `location`, which was in flight when the snapshot began. `None` if it had expired.
+    /// Reads the entry at `location`, whose write was in flight when the snapshot was taken.
+    /// Returns `None` if it had expired.
     pub(super) fn entry_at(&self, location: Location) -> Result<Option<Entry>> {
         retry_if_file_gone(|| {
             let guard = pin();
@@ -301,8 +317,8 @@ impl Snapshot {
         })
     }
 
-    /// Whether the index still has the same entries in a range. In a hashed keyspace, any change
-    /// counts.
+    /// Returns whether the index entries in `range` are unchanged since the snapshot. In a hashed
+    /// keyspace, a change to any key counts.
     pub(super) fn is_current(&self, keyspace: &Keyspace, range: &Span) -> Result<bool> {
         let Some(former) = self.find(keyspace)? else { return Ok(keyspace.is_empty()) };
         let is_current = match (&former.version, &former.state.index) {
@@ -350,12 +366,12 @@ impl Snapshot {
         })
     }
 
-    /// The moment by which keys expire.
+    /// Returns the timestamp at which this snapshot evaluates expiry.
     pub(super) fn now(&self) -> UnixMillis {
         self.0.now
     }
 
-    /// The record of `key` at the moment of the snapshot.
+    /// Returns the location of the record that `key` had when the snapshot was taken.
     fn locate(
         &self,
         former: &FormerKeyspace,
@@ -375,7 +391,8 @@ impl Snapshot {
         }
     }
 
-    /// Passes the record at `location` to `take`. `None` if it had expired.
+    /// Calls `take` with the record at `location`. Returns `None` if it had expired when the
+    /// snapshot was taken.
     fn read_at<R>(
         &self,
         location: Location,

@@ -1,4 +1,4 @@
-//! What a snapshot reads only from ordered keyspaces: ranges, counts and ranks.
+//! Snapshot operations specific to ordered keyspaces: ranges, counts and ranks.
 
 use super::{FormerIndex, Snapshot};
 #[cfg(feature = "server")]
@@ -16,28 +16,29 @@ use crate::store::ordered::OrderedView;
 use crate::store::ordered::{End, KeyRange, Range, key_of_rank};
 use crate::store::{Entry, Keyspace};
 
-/// Keys in order. For these methods, the keyspace must be [ordered](Keyspace::ordered). Otherwise
-/// they return [`Error::WrongKind`](crate::Error::WrongKind).
+/// Operations that depend on key order. They return [`Error::WrongKind`](crate::Error::WrongKind)
+/// unless the keyspace is [ordered](Keyspace::ordered).
 impl Snapshot {
-    /// Iterates over the keys in a range, from either end.
+    /// Returns a double-ended iterator over the entries in `range`.
     pub fn range(&self, keyspace: &Keyspace, range: impl KeyRange) -> Range {
         keyspace.range(range).of_snapshot(self)
     }
 
-    /// Number of keys in a range. Takes the same time however many there are. Includes keys that had
-    /// expired, but were not removed yet.
+    /// Returns the number of keys in `range`, including those that had expired but had not been
+    /// removed yet. The cost does not depend on the size of the range.
     pub fn count(&self, keyspace: &Keyspace, range: impl KeyRange) -> Result<u64> {
         let ranks = self.search(keyspace, |tree, keys| tree.ranks(range.bounds(), keys))?;
         Ok(ranks.map_or(0, |ranks| ranks.end - ranks.start))
     }
 
-    /// Number of keys that are less than `key`, which need not exist. Expired keys count as in
-    /// [`count`](Snapshot::count).
+    /// Returns the number of keys that are less than `key`, which need not exist. Expired keys are
+    /// included as in [`count`](Snapshot::count).
     pub fn rank(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<u64> {
         Ok(self.search(keyspace, |tree, keys| tree.rank(key.as_ref(), keys))?.unwrap_or(0))
     }
 
-    /// The entry with this [`rank`](Snapshot::rank), from 0. If it had expired, the next one.
+    /// Returns the entry with the given zero-based [`rank`](Snapshot::rank), or the next unexpired
+    /// entry if that one had expired.
     pub fn nth(&self, keyspace: &Keyspace, rank: u64) -> Result<Option<Entry>> {
         let find = |tree: View<'_>, keys: &LogKeys<'_>| {
             key_of_rank(self.contents(), &tree, rank, keys.guard)
@@ -46,10 +47,10 @@ impl Snapshot {
         key.map_or(Ok(None), |key| self.range(keyspace, key..).only(End::Start))
     }
 
-    /// As [`Keyspace::in_order`], for the version of the snapshot.
+    /// Calls `read` with the snapshot's view of an ordered keyspace, like [`Keyspace::in_order`].
     ///
     /// # Errors
-    /// Also those of `read`.
+    /// In addition to the usual read errors, returns any error from `read`.
     #[cfg(feature = "server")]
     pub fn in_order<T>(
         &self,
@@ -60,7 +61,8 @@ impl Snapshot {
             .ok_or(Error::WrongKind { needed: KeyspaceKind::Ordered })
     }
 
-    /// Searches the tree of a keyspace. `None` if the keyspace did not exist.
+    /// Runs `search` on the snapshot's version of a keyspace's tree. Returns `None` if the keyspace
+    /// did not exist yet.
     fn search<T>(
         &self,
         keyspace: &Keyspace,
@@ -76,7 +78,8 @@ impl Snapshot {
         })
     }
 
-    /// The version of an ordered keyspace. `None` if it did not exist.
+    /// Returns the snapshot's view of an ordered keyspace, or `None` if the keyspace did not exist
+    /// yet.
     pub(in crate::store) fn view<'g>(
         &'g self,
         keyspace: &Keyspace,

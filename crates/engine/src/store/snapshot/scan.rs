@@ -1,5 +1,5 @@
-//! Reads the intact records of all keyspaces of a snapshot, in steps, to compare them with those of
-//! another store.
+//! Incrementally reads the intact records of all keyspaces in a snapshot, so that they can be
+//! compared with another store's.
 
 use std::ops::Range;
 
@@ -18,36 +18,40 @@ use crate::store::iterate::{CHUNK, MAX_CHUNKS};
 use crate::store::reader::EntryRef;
 use crate::store::shard_scan::ScanStatus;
 
-/// A shorter record counts as this many bytes of a step, as it may need a page from the device.
+/// The minimum number of bytes charged to a step's budget for each record, because even a short one
+/// may require reading a page from disk.
 const MIN_COST: u64 = 1 << 10;
-/// All tables or ranks of an index.
+/// A range that covers all tables of a hash index, or all ranks of an ordered one.
 const ALL: Range<u64> = 0..u64::MAX;
 
-/// The state of a scan. It skips corrupt records, which the store
-/// [notes](crate::KvStore::take_corrupt_places).
+/// An incremental scan over a snapshot. Corrupt records are skipped, and the store
+/// [tracks](crate::KvStore::take_corrupt_places) them for later reporting.
 #[derive(Debug)]
 pub struct SnapshotScan {
     snapshot: Snapshot,
-    /// `None`: all sections.
+    /// The key sections to scan, or `None` for all of them.
     sections: Option<Vec<Range<u16>>>,
-    /// The position of a keyspace in the snapshot, and its tables or ranks that are left.
+    /// The remaining work, as pairs of a keyspace's position in the snapshot and its unscanned hash
+    /// tables or ranks.
     left: Vec<(usize, Range<u64>)>,
     chunk: ReadQueue,
 }
 
 impl Snapshot {
-    /// Scans each record of these [sections](crate::KvStore::index_sections) once, and some others.
+    /// Starts a scan that visits every record in the given
+    /// [sections](crate::KvStore::index_sections) once. It may also visit some other records.
     pub fn scan_sections(&self, sections: Vec<Range<u16>>) -> SnapshotScan {
         let left = (0..self.0.keyspaces.len()).map(|keyspace| (keyspace, ALL)).collect();
         let chunk = ReadQueue::new(Vec::new());
         SnapshotScan { snapshot: self.clone(), sections: Some(sections), left, chunk }
     }
 
-    /// Scans the records that may match these clues.
+    /// Starts a scan of the records whose keys may match `clues`.
     pub fn scan_for(&self, clues: &KeyClues) -> SnapshotScan {
         let mut left = Vec::new();
         for (keyspace, former) in self.0.keyspaces.iter().enumerate() {
-            // A corrupt record may be in the way of a search here, too.
+            // The range lookup can fail if this store has corrupt records too. In that case, scan
+            // the whole keyspace.
             match self.ranks_for(former, clues) {
                 Some(ranks) => left.extend(ranks.into_iter().map(|ranks| (keyspace, ranks))),
                 None => left.push((keyspace, ALL)),
@@ -61,7 +65,8 @@ impl Snapshot {
         }
     }
 
-    /// `None` if any record may match.
+    /// Returns the rank ranges that may match `clues`, or `None` if the whole keyspace must be
+    /// scanned.
     fn ranks_for(&self, former: &FormerKeyspace, clues: &KeyClues) -> Option<Vec<Range<u64>>> {
         let number = former.state.number.0;
         let (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) =
@@ -77,7 +82,8 @@ impl Snapshot {
         ranges.map(|bounds| view.ranks(borrowed(bounds), &keys).ok()).collect()
     }
 
-    /// Takes a chunk of records from the tables or ranks that are `left`.
+    /// Returns the next chunk of record locations from the tables or ranks in `left`, and advances
+    /// `left` past them.
     fn take_chunk(&self, former: &FormerKeyspace, left: &mut Range<u64>) -> Result<Vec<Location>> {
         let size = CHUNK.max(former.len as usize / MAX_CHUNKS);
         let mut chunk = Vec::new();
@@ -111,11 +117,12 @@ impl Snapshot {
 }
 
 impl SnapshotScan {
-    /// Reads about `bytes`, and returns what `take` makes of each record. `take` may be called twice
-    /// for a record; its last result counts.
+    /// Reads roughly `bytes` of records and collects the results of calling `take` on each. `take`
+    /// may be called twice for a record, in which case the last result is used.
     ///
     /// # Errors
-    /// Those of the reads of a snapshot, except corruption. The scan is incomplete then.
+    /// Fails like any snapshot read, except that corruption is skipped. After an error, the scan is
+    /// incomplete.
     pub fn step<R>(
         &mut self,
         mut bytes: u64,
@@ -151,7 +158,7 @@ impl SnapshotScan {
         Ok((taken, ScanStatus::InProgress))
     }
 
-    /// Loads the next chunk. Returns the bytes of the index that this has read.
+    /// Loads the next chunk and returns the number of bytes of index data that it read.
     fn load(&mut self, keyspace: usize, mut left: Range<u64>) -> Result<u64> {
         let mut chunk =
             self.snapshot.take_chunk(&self.snapshot.0.keyspaces[keyspace], &mut left)?;

@@ -16,7 +16,8 @@ use crate::store::core::Core;
 use crate::store::newest::Newest;
 use crate::store::turns::Turn;
 
-/// Changes whenever a key is written or removed, but not when one expires or compaction moves it.
+/// A fingerprint of the log that changes whenever a key is written or removed, but not when a key
+/// expires or is moved by compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LogState {
     appended: u64,
@@ -51,16 +52,18 @@ fn operations<'a>(core: &Core, overlays: &'a Overlays<'_>) -> Vec<Operation<'a>>
 }
 
 impl Transaction {
-    /// Writes everything, unless something that was read has changed. Then returns how to read when
-    /// the transaction is repeated. A full disk ends the snapshot; `disk_full` then has the cause.
-    /// The turn ends before the wait for a sync.
+    /// Validates the transaction's reads and commits its writes. Returns `None` on success, or the
+    /// read mode for a retry after a conflict.
+    ///
+    /// If a full disk invalidates the snapshot, the cause is stored in `disk_full`. Exclusive write
+    /// access in `turn` is released before waiting for the sync.
     pub(super) fn commit(
         &self,
         core: &Core,
         turn: &mut Option<Turn<'_>>,
         disk_full: &mut Option<Error>,
     ) -> Result<Option<Source>> {
-        // A read may have failed because the snapshot has ended.
+        // The closure's error may have been caused by the snapshot being invalidated.
         if self.has_failed || self.source == Source::Snapshot {
             self.snapshot.check()?;
         }
@@ -74,10 +77,12 @@ impl Transaction {
             let has_scanned_in_flight = overlays.iter().any(|overlay| overlay.has_read_in_flight);
             return match self.source {
                 Source::Newest => self.confirm(core),
-                // A snapshot is valid whatever has changed since, but writes in flight may be lost.
+                // Snapshot reads need no validation, but any in-flight writes that were read could
+                // still be lost, so wait for them.
                 Source::Snapshot if self.has_read_in_flight || has_scanned_in_flight => {
                     core.committer.flush()?;
-                    // After a panic of its leader, a commit has not synced them.
+                    // Check the fence, because the writes have not been synced if the commit's
+                    // leader panicked.
                     core.contents.segments.fence.check().map(|()| None)
                 }
                 Source::Snapshot => Ok(None),
@@ -97,7 +102,8 @@ impl Transaction {
         let outcome = core.compactor.with_space(|| claim_of(&operations), attempt);
         *disk_full = refusal.take();
         if matches!(outcome, Ok(None)) {
-            // Afterwards, as an earlier wait would cause conflicts.
+            // Apply backpressure after committing, because waiting beforehand would cause more
+            // conflicts.
             core.compactor.await_credit(|| claim_of(&operations));
         }
         outcome
@@ -116,8 +122,8 @@ impl Transaction {
         let appender = core.log_end.lock();
         // The store may have been closed while this thread waited.
         core.contents.check_open()?;
-        // As a last resort, it takes effect at the moment of its snapshot. Otherwise keys that
-        // expire all the time would starve it.
+        // As a last resort, skip validation and serialize the transaction at the time of its
+        // snapshot. Otherwise continuously expiring keys would starve it.
         let is_exempt = self.ignores_expiry && self.is_undisturbed(&appender);
         if !is_exempt && !self.is_valid(core, overlays, &appender)?.0 {
             return Ok(Some(self.source));
@@ -126,13 +132,14 @@ impl Transaction {
         core.writer.write_looked_up(appender, operations, seen, guard).map(|_| None)
     }
 
-    /// Whether this run has a turn, and nothing was written during it.
+    /// Returns whether this attempt has exclusive write access and nothing has been written since
+    /// it began.
     fn is_undisturbed(&self, appender: &Appender) -> bool {
         self.log_state == Some(LogState::of(appender))
     }
 
-    /// Ends a transaction without writes and scans. What it has read must be durable, and must have
-    /// existed at one moment.
+    /// Finishes a transaction that made no writes or range reads, by checking that its reads are
+    /// mutually consistent and waiting until they are durable.
     fn confirm(&self, core: &Core) -> Result<Option<Source>> {
         let appender = core.log_end.lock();
         core.contents.check_open()?;
@@ -146,7 +153,8 @@ impl Transaction {
         Ok(None)
     }
 
-    /// Whether nothing that was read has changed, and whether any of it may still be lost.
+    /// Validates the read set. Returns whether it is unchanged, and whether it includes in-flight
+    /// writes that could still be lost.
     fn is_valid(
         &self,
         core: &Core,
@@ -162,7 +170,8 @@ impl Transaction {
                 }
             }
             for overlay in overlays.iter().filter(|overlay| !overlay.scans.is_empty()) {
-                // A record that compaction has moved counts as a change of its range.
+                // Try the log fingerprint first, because the range comparison treats a record moved
+                // by compaction as a change.
                 let is_unchanged =
                     self.is_undisturbed(appender) || self.are_scans_unchanged(overlay, appender)?;
                 if !is_unchanged || self.may_have_expired(overlay) {
@@ -190,7 +199,8 @@ impl Transaction {
 
     fn may_have_expired(&self, overlay: &Overlay) -> bool {
         let clock = &overlay.keyspace.contents().segments.clock;
-        // After a change of the wall clock, a time of day no longer says when an entry expires.
+        // If the wall clock has been adjusted, the saved wall-clock expiry time is unreliable, so
+        // assume that the entry has expired.
         let is_exact = clock.time_of_day_deviation() == self.deviation;
         overlay.first_expiry.is_some_and(|at| !is_exact || self.has_passed(Some(at)))
     }

@@ -1,4 +1,4 @@
-//! The entries that a transaction sees: those of the snapshot, changed by newer writes.
+//! Iterates over the entries that a transaction sees, by merging its snapshot with newer writes.
 
 use std::ops;
 
@@ -12,15 +12,16 @@ use crate::store::{Entry, Snapshot};
 
 type Pair = (Vec<u8>, Vec<u8>);
 
-/// Reads the next stored entry at an end.
+/// A function that reads the next snapshot entry from one end of an iterator.
 type Read<I> = fn(&mut I) -> Option<Result<Entry>>;
 
-/// Fewer removed keys in a row are no [gap](super::gaps), because reading them is as fast as a seek.
+/// The minimum number of consecutive removed keys that are recorded as a [gap](super::gaps).
+/// Reading through a shorter run is as fast as seeking past it.
 const SHORTEST_GAP: usize = if cfg!(any(test, feature = "simulation")) { 2 } else { 8 };
 
-/// Iterates over keys and values in a [`Transaction`](crate::Transaction); over a
-/// [range](crate::Transaction::range), from either end. Writes of the transaction after the iterator was created have no
-/// effect on it.
+/// An iterator over the keys and values that a [`Transaction`](crate::Transaction) sees. It is
+/// double-ended if it was created for a [range](crate::Transaction::range). Writes that the
+/// transaction makes after creating the iterator are not visible to it.
 #[derive(Debug)]
 pub struct TransactionEntries<I = Iter> {
     overlay: SharedOverlay,
@@ -30,14 +31,16 @@ pub struct TransactionEntries<I = Iter> {
 #[derive(Debug)]
 struct Merge<I> {
     snapshot: Snapshot,
-    /// The number of the scan in the overlay.
+    /// The index of this iterator's scan in the overlay's list of scans.
     scan: usize,
     stored: I,
-    /// Converts a range of the snapshot, with which `stored` continues behind a gap.
+    /// Converts a new snapshot range to the type of `stored`, so that iteration can resume after
+    /// skipping removed keys.
     convert: fn(Range) -> I,
-    /// The next stored entries at both ends, if they were read already.
+    /// The snapshot entries that have been read ahead from the front and from the back.
     ahead: [Option<Entry>; 2],
-    /// Whether an entry was unreadable. A gap must not hide it from other iterators.
+    /// Whether an entry could not be read. If so, no ranges are recorded as empty, because that
+    /// would hide the error from other iterators.
     has_failed: bool,
 }
 
@@ -71,7 +74,8 @@ impl<I> TransactionEntries<I> {
 }
 
 impl<I> Merge<I> {
-    /// Written keys follow all others.
+    /// Returns the next entry of a hashed keyspace. Unmodified keys come first, followed by the
+    /// keys in the overlay.
     fn next_hashed(&mut self, overlay: &mut Overlay, read: Read<I>) -> Result<Option<Pair>> {
         while let Some(entry) = read(&mut self.stored).transpose()? {
             if overlay.get_for(self.scan, &entry.key).is_none() {
@@ -119,7 +123,8 @@ impl<I> Merge<I> {
         Ok(next)
     }
 
-    /// The next key at an end that is stored or written, and its stored entry.
+    /// Returns the next key at the given end, from either the snapshot or the overlay, together
+    /// with its snapshot entry if it has one.
     fn take_key(
         &mut self,
         overlay: &Overlay,
@@ -128,7 +133,7 @@ impl<I> Merge<I> {
     ) -> Result<Option<(Vec<u8>, Option<Entry>)>> {
         let here = end as usize;
         if self.ahead[here].is_none() {
-            // The other end may have read the last one.
+            // The last remaining entry may already have been read ahead from the other end.
             self.ahead[here] =
                 read(&mut self.stored).transpose()?.or_else(|| self.ahead[1 - here].take());
         }
@@ -140,7 +145,8 @@ impl<I> Merge<I> {
         Ok(Some((key, stored)))
     }
 
-    /// The entry of `key` after the writes that this scan sees.
+    /// Returns the entry for `key` after applying the overlay's writes that are visible to this
+    /// scan.
     fn resolve(
         &self,
         overlay: &mut Overlay,
@@ -187,7 +193,7 @@ impl<I> Drop for TransactionEntries<I> {
 impl<I: Iterator<Item = Result<Entry>>> Iterator for TransactionEntries<I> {
     type Item = Result<(Vec<u8>, Vec<u8>)>;
 
-    /// The next key, or an error for one key that cannot be read.
+    /// Returns the next key and value, or an error if that entry cannot be read.
     fn next(&mut self) -> Option<Self::Item> {
         self.step(End::Start, I::next)
     }

@@ -1,15 +1,15 @@
-//! Ranges in which a transaction has removed all keys. Its iterators skip them at once. Otherwise
-//! taking the first key again and again would take quadratic time.
+//! Tracks *gaps*: ranges in which a transaction has removed every key. Its iterators skip each gap
+//! in one step, because repeatedly removing the first key would otherwise take quadratic time.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 use std::ops::Range;
 
-/// The excluded ends of disjoint ranges, by their starts.
+/// A set of disjoint key ranges, stored as a map from inclusive start to exclusive end.
 #[derive(Debug, Default)]
 pub(super) struct Gaps(BTreeMap<Vec<u8>, Vec<u8>>);
 
-/// The range that has only this key.
+/// Returns the half-open range that contains only `key`.
 pub(super) fn only(key: &[u8]) -> Range<Vec<u8>> {
     key.to_vec()..[key, &[0]].concat()
 }
@@ -20,7 +20,7 @@ impl Gaps {
         (key < end.as_slice()).then(|| start.clone()..end.clone())
     }
 
-    /// Adds a gap. Merges it with those that it overlaps.
+    /// Adds a range, merging it with any ranges that it overlaps.
     pub fn add(&mut self, gap: Range<Vec<u8>>) {
         let start = self.around(&gap.start).map_or(gap.start, |other| other.start);
         let gap = start..self.around(&gap.end).map_or(gap.end, |other| other.end);
@@ -28,7 +28,7 @@ impl Gaps {
         self.0.insert(gap.start, gap.end);
     }
 
-    /// Takes a key that gets a value out of its gap.
+    /// Splits the range that contains `key`, if any, because the key has been given a value again.
     pub fn split(&mut self, key: &[u8]) {
         let Some(gap) = self.around(key) else { return };
         self.0.remove(&gap.start);

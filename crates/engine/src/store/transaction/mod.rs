@@ -1,4 +1,8 @@
-//! Transactions: reads and writes over several keyspaces that take effect at one moment.
+//! Serializable transactions across keyspaces, using optimistic concurrency control.
+//!
+//! A transaction records what it reads and buffers what it writes. To commit, it locks the
+//! appender, validates its reads, and appends its writes as one batch. If validation fails, it runs
+//! again.
 //!
 //! ```text
 //!  begin ─▶ run the closure ─▶ lock the appender ─▶ has anything changed that was read?
@@ -8,14 +12,15 @@
 //!    └───────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! Nothing is locked while the closure runs, until it is [repeated](retry) several times.
-//! There are two ways to read:
+//! No lock is held while the closure runs, unless it has already been [retried](retry) several
+//! times. A transaction reads in one of two modes:
 //!
-//! - *Newest*: the state after all batches that were appended when the transaction began, durable or
-//!   not. So a repeated transaction does not wait for the sync of the write that was in its way.
-//! - *Snapshot*: ranges need it, because the index lacks writes in flight. A repeated transaction
-//!   copies the locations of these writes when it begins, and reads them before the snapshot. So it
-//!   does not wait either, unless there are very many.
+//! - *Newest* reads the state after all batches that had been appended when the transaction began,
+//!   whether or not they are durable. A retry therefore does not have to wait for the conflicting
+//!   write to be synced.
+//! - *Snapshot* is required for range reads, because in-flight writes are not in the index. A retry
+//!   copies the locations of those writes when it begins and overlays them on the snapshot, so it
+//!   does not have to wait either, unless there are very many of them.
 
 mod commit;
 mod entries;
@@ -42,51 +47,55 @@ use crate::store::snapshot::Snapshot;
 use crate::store::turns::Turn;
 use crate::store::{Entry, Keyspace, KvStore};
 
-/// Maximum number of writes in flight that a transaction copies while the appender is locked.
+/// Maximum number of in-flight writes that a transaction copies while holding the appender lock.
 const MOST_IN_FLIGHT: usize = 4096;
 
-/// Reads and writes that take effect at one moment. Created by [`KvStore::transaction`].
+/// A group of reads and writes that take effect atomically. Created by [`KvStore::transaction`].
 ///
-/// Each method takes a keyspace of the same store; a [`KvStore`] stands for its default keyspace.
-/// Reads return what the transaction has written itself.
+/// Each method takes a keyspace of the same store, or a [`KvStore`] for its default keyspace. Reads
+/// see the transaction's own earlier writes.
 ///
 /// # Errors
-/// Reads have the errors of [`Keyspace::get`], and also [`Error::OtherStore`] and
-/// [`Error::Conflict`]. Methods with a range need an ordered keyspace.
+/// Reads can fail like [`Keyspace::get`], and also with [`Error::OtherStore`] or
+/// [`Error::Conflict`]. Methods that take a range require an ordered keyspace.
 #[derive(Debug)]
 pub struct Transaction {
     snapshot: Snapshot,
-    /// The writes that were in flight when the snapshot began, if the transaction reads them with it.
+    /// The writes that were in flight when the snapshot was taken, if the transaction overlays them
+    /// on the snapshot.
     in_flight: AllInFlight,
     has_read_in_flight: bool,
     source: Source,
-    /// The newest write that it may read.
+    /// The sequence number of the newest write that the transaction may observe.
     last: Sequence,
-    /// The versions of the keys that were read.
+    /// The read set: the version observed for each key, or `None` if the key was absent.
     reads: HashMap<(KeyspaceNumber, Vec<u8>), Option<Sequence>>,
-    /// The state of the log when it began, if it has a turn.
+    /// The state of the log when this attempt began, if it has exclusive write access.
     log_state: Option<LogState>,
-    /// Whether the run before has failed in the same state of the log, so only because keys expired.
+    /// Whether the previous attempt failed although nothing was written in between, which means
+    /// that only expiring keys caused the conflict.
     ignores_expiry: bool,
-    /// The state of the log at `last`, if it reads the newest state, and the snapshot may lack a part.
+    /// The state of the log at `last`. Set only if the transaction reads the newest state and the
+    /// snapshot may be missing some of it.
     newer_than_snapshot: Option<LogState>,
-    /// The difference between the expiry clock and the time of day when it began.
+    /// The offset between the expiry clock and the wall clock when the transaction began.
     deviation: i64,
     overlays: BTreeMap<KeyspaceNumber, SharedOverlay>,
     /// Whether the closure has returned an error, so that nothing is written.
     has_failed: bool,
-    /// How to repeat the transaction, if a read has failed because of a newer write.
+    /// The read mode in which to retry, set when a read has conflicted with a newer write.
     obstacle: Option<Source>,
 }
 
-/// Which state a transaction reads.
+/// Whether a transaction reads the newest state or a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Source {
     Newest,
     Snapshot,
 }
 
-/// Begins a snapshot. Also returns the writes that it lacks, unless there are many: then it waits for them.
+/// Takes a snapshot and returns it with the in-flight writes that it is missing. If there are too
+/// many to copy, waits for them to be applied instead.
 fn snapshot_with_in_flight(store: &KvStore) -> Result<(Snapshot, AllInFlight)> {
     let appender = store.core().log_end.lock();
     if appender.in_flight.len() <= MOST_IN_FLIGHT {
@@ -97,7 +106,7 @@ fn snapshot_with_in_flight(store: &KvStore) -> Result<(Snapshot, AllInFlight)> {
     Ok((store.snapshot()?, AllInFlight::default()))
 }
 
-/// A keyspace that was dropped has no keys.
+/// Treats a lookup in a dropped keyspace as finding no key.
 fn empty_if_dropped<T>(found: Result<Option<T>>) -> Result<Option<T>> {
     match found {
         Err(Error::NoKeyspace { .. }) => Ok(None),
@@ -107,7 +116,7 @@ fn empty_if_dropped<T>(found: Result<Option<T>>) -> Result<Option<T>> {
 
 /// Reads and writes.
 impl Transaction {
-    /// The value of `key`, or `None`.
+    /// Returns the value of `key` as seen by this transaction, or `None` if the key does not exist.
     pub fn get(&mut self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
         self.snapshot.check_store(keyspace)?;
         let number = keyspace.number();
@@ -137,16 +146,17 @@ impl Transaction {
         Ok(found.map(|(_, value)| value))
     }
 
-    /// Whether `key` has a value.
+    /// Returns whether `key` exists, as seen by this transaction.
     pub fn contains(&mut self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<bool> {
         Ok(self.get(keyspace, key)?.is_some())
     }
 
-    /// Iterates over the keys in a range of an [ordered](Keyspace::ordered) keyspace, from either end.
-    /// A write by others is a conflict only between an end and the last key that was read from there.
+    /// Returns a double-ended iterator over a range of an [ordered](Keyspace::ordered) keyspace. A
+    /// concurrent write conflicts only if it falls in the part of the range that has actually been
+    /// read from either end.
     ///
     /// # Errors
-    /// Also [`Error::WrongKind`].
+    /// In addition to the usual read errors, returns [`Error::WrongKind`] for a hashed keyspace.
     pub fn range(
         &mut self,
         keyspace: &Keyspace,
@@ -158,8 +168,9 @@ impl Transaction {
         self.scan(keyspace, range, stored, identity)
     }
 
-    /// Iterates over the keys that begin with `prefix`, as they are now; in order if the keyspace is
-    /// ordered. Conflicts are as for a [`range`](Transaction::range). In a hashed keyspace, each write is one.
+    /// Iterates over the keys that begin with `prefix` as of this call, in key order if the
+    /// keyspace is ordered. Conflicts are detected as for [`range`](Transaction::range), except
+    /// that in a hashed keyspace any concurrent write is a conflict.
     pub fn iter_prefix(
         &mut self,
         keyspace: &Keyspace,
@@ -170,10 +181,10 @@ impl Transaction {
         self.scan(keyspace, range, stored, Iter::from)
     }
 
-    /// Sets the value of `key`. It does not expire.
+    /// Sets the value of `key`, with no expiry time.
     ///
     /// # Errors
-    /// [`Error::OtherStore`].
+    /// Returns [`Error::OtherStore`] if the keyspace belongs to another store.
     pub fn set(
         &mut self,
         keyspace: &Keyspace,
@@ -184,10 +195,10 @@ impl Transaction {
         self.write(keyspace, key.as_ref(), Write::Set { value, expires_at: None })
     }
 
-    /// Sets the value of `key` until `expires_at`, a time of day.
+    /// Sets the value of `key` and makes it expire at the wall-clock time `expires_at`.
     ///
     /// # Errors
-    /// [`Error::OtherStore`].
+    /// Returns [`Error::OtherStore`] if the keyspace belongs to another store.
     pub fn set_expiring(
         &mut self,
         keyspace: &Keyspace,
@@ -205,18 +216,18 @@ impl Transaction {
         self.write(keyspace, key.as_ref(), write)
     }
 
-    /// Removes `key`, whether or not it has a value.
+    /// Removes `key`. It is not an error if the key does not exist.
     ///
     /// # Errors
-    /// [`Error::OtherStore`].
+    /// Returns [`Error::OtherStore`] if the keyspace belongs to another store.
     pub fn remove(&mut self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<()> {
         self.write(keyspace, key.as_ref(), Write::Remove)
     }
 
-    /// Removes all keys in a range of an [ordered](Keyspace::ordered) keyspace, as they are now. Returns
-    /// their number. A write by others to any key in the range is a conflict.
+    /// Removes all keys that are currently in a range of an [ordered](Keyspace::ordered) keyspace,
+    /// and returns how many there were. A concurrent write to any key in the range is a conflict.
     ///
-    /// It writes a record for each key, so [`Keyspace::remove_range`] is faster for many keys.
+    /// This writes one tombstone per key, so [`Keyspace::remove_range`] is faster for large ranges.
     pub fn remove_range(&mut self, keyspace: &Keyspace, range: impl KeyRange) -> Result<u64> {
         keyspace.tree()?;
         let range = Span::new(range.bounds());
@@ -238,7 +249,8 @@ impl Transaction {
         let mut log_state = None;
         let (snapshot, in_flight) = match source {
             Source::Newest => (store.snapshot()?, AllInFlight::default()),
-            // Copies any number of writes in flight: their commit may call a writer that waits for the turn.
+            // Copy all in-flight writes instead of waiting for them. Their commit may run a
+            // callback that writes, and that write would be waiting for this transaction.
             Source::Snapshot if turn.is_some() => {
                 let appender = store.core().log_end.lock();
                 log_state = Some(LogState::of(&appender));
@@ -246,7 +258,8 @@ impl Transaction {
             }
             Source::Snapshot => snapshot_with_in_flight(store)?,
         };
-        // Read afterwards, so it includes all that the snapshot has.
+        // Read the sequence number after taking the snapshot, so that it covers everything in the
+        // snapshot.
         let mut last = segments.last_sequence();
         let mut newer_than_snapshot = None;
         if source == Source::Newest && last >= first_unapplied {
@@ -270,7 +283,7 @@ impl Transaction {
         })
     }
 
-    /// Has the transaction repeated, with reads from `source`.
+    /// Fails the current attempt with a conflict, and arranges for the retry to read from `source`.
     fn conflict<T>(&mut self, source: Source) -> Result<T> {
         self.obstacle = Some(source);
         Err(Error::Conflict)
@@ -282,7 +295,7 @@ impl Transaction {
         Ok(())
     }
 
-    /// The version and value of `key` after all writes up to `last`.
+    /// Returns the version and value that `key` has after all writes up to `last`.
     fn read_newest(
         &mut self,
         keyspace: &Keyspace,
@@ -294,19 +307,22 @@ impl Transaction {
         let copy = |record: &Record<'_>| (record.sequence, record.value.to_vec());
         let found = match in_flight {
             Some(_) => empty_if_dropped(core.writer.read_newest(number, key, copy))?,
-            // So the index has all writes to the key up to `last`.
+            // No write to the key is in flight, so the index includes all of its writes up to
+            // `last`.
             None => core.contents.read(&keyspace.state, key, copy)?,
         };
         let removal = in_flight.filter(|newest| newest.location.is_none());
         let is_newer = match (&found, removal) {
             (Some((version, _)), _) => *version > self.last,
             (None, Some(removal)) => removal.sequence > self.last,
-            // It has expired, or was removed since. A write in flight may have expired, too.
+            // The key is in the snapshot but is now missing: it has expired or been removed, or an
+            // in-flight write to it has expired.
             (None, None) if self.snapshot.contains(keyspace, key)? => {
                 return self.conflict(Source::Snapshot);
             }
             (None, None) => {
-                // A key that was in flight at the start leaves no trace if it was removed since.
+                // A key that was in flight when the transaction began leaves no trace if it has
+                // since been removed, so fall back to the snapshot if the log has changed.
                 let has_changed = |then| then != LogState::of(&core.log_end.lock());
                 if self.newer_than_snapshot.is_some_and(has_changed) {
                     self.switch_to_snapshot()?;
@@ -320,7 +336,8 @@ impl Transaction {
         Ok(found)
     }
 
-    /// Reads the snapshot from now on. It is a conflict if earlier reads differ from the snapshot.
+    /// Switches the transaction to reading from its snapshot. Fails with a conflict if any earlier
+    /// read disagrees with the snapshot.
     fn switch_to_snapshot(&mut self) -> Result<()> {
         for ((number, key), version) in &self.reads {
             if self.snapshot.version(*number, key)? != *version {
@@ -331,7 +348,8 @@ impl Transaction {
         Ok(())
     }
 
-    /// The entry that a write in flight gives its key.
+    /// Returns the entry written by an in-flight write, or `None` if it is a removal or has
+    /// expired.
     fn read_in_flight(&mut self, effect: InFlight) -> Result<Option<Entry>> {
         self.has_read_in_flight = true;
         effect.location.map_or(Ok(None), |location| self.snapshot.entry_at(location))
@@ -342,7 +360,8 @@ impl Transaction {
         contents.is_expired(time_of_day.map(|at| contents.segments.clock.at_time_of_day(at)))
     }
 
-    /// Notes that a range is read. `stored` has its entries in the snapshot.
+    /// Adds `range` to the read set and returns an iterator over it. `stored` must yield the
+    /// range's entries in the snapshot.
     fn scan<I>(
         &mut self,
         keyspace: &Keyspace,

@@ -1,7 +1,9 @@
-//! What a transaction adds to the snapshot of a keyspace: its writes, and the ranges that it reads.
+//! A transaction's private state for one keyspace: its buffered writes and the ranges that it has
+//! read.
 //!
-//! An iterator must not see later writes, and creating one must copy nothing. So scans have
-//! ascending numbers, and a key keeps its former writes while an iterator may need them.
+//! An iterator must not see writes made after it was created, and creating one must not copy the
+//! buffered writes. Scans are therefore numbered in ascending order, each write records the first
+//! scan that can see it, and a key's older writes are kept while an open iterator may need them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -22,13 +24,13 @@ pub(super) enum Write {
         expires_at: Option<UnixMillis>,
     },
     Remove,
-    /// The write of another thread, which the snapshot lacks.
+    /// Another thread's in-flight write, which the snapshot does not include.
     InFlight(InFlight),
 }
 
 #[derive(Debug)]
 struct Version {
-    /// The first scan that sees the write.
+    /// The number of the first scan to which this write is visible.
     from_scan: usize,
     write: Write,
 }
@@ -36,20 +38,20 @@ struct Version {
 #[derive(Debug)]
 pub(super) struct Overlay {
     pub keyspace: Keyspace,
-    /// The versions of each key, oldest first.
+    /// The buffered writes to each key, oldest first.
     writes: BTreeMap<Vec<u8>, Vec<Version>>,
     gaps: Gaps,
-    /// The first scan that sees all removals in `gaps`.
+    /// The number of the first scan to which all removals in `gaps` are visible.
     gaps_from: usize,
     pub scans: Vec<Scan>,
-    /// The scans whose iterators exist.
+    /// The numbers of the scans whose iterators have not been dropped.
     open_scans: BTreeSet<usize>,
-    /// The earliest time of day at which an entry expires that a scan has returned.
+    /// The earliest wall-clock expiry time of any entry that a scan has returned.
     pub first_expiry: Option<UnixMillis>,
     pub has_read_in_flight: bool,
 }
 
-/// Shared by a transaction and its iterators.
+/// An overlay that is shared between a transaction and its iterators.
 #[derive(Clone, Debug)]
 pub(super) struct SharedOverlay(Arc<Mutex<Overlay>>);
 
@@ -88,45 +90,47 @@ impl Overlay {
         versions.push(Version { from_scan: self.scans.len(), write });
     }
 
-    /// The last write to `key`.
+    /// Returns the most recent write to `key`.
     pub fn get(&self, key: &[u8]) -> Option<&Write> {
         self.get_for(self.scans.len(), key)
     }
 
-    /// The last write to `key` before a scan began.
+    /// Returns the most recent write to `key` that was made before the given scan began.
     pub fn get_for(&self, scan: usize, key: &[u8]) -> Option<&Write> {
         seen_by(self.writes.get(key)?, scan)
     }
 
-    /// The last write to each key.
+    /// Iterates over the most recent write to each key.
     pub fn writes(&self) -> impl Iterator<Item = (&[u8], &Write)> {
         self.writes.iter().filter_map(|(key, versions)| Some((&**key, &versions.last()?.write)))
     }
 
-    /// The unread key at an end of a scan that has a write, which the scan need not see.
+    /// Returns the next unread key at the given end of a scan that has a buffered write, even if
+    /// that write is too recent for the scan to see.
     pub fn next_key(&self, scan: usize, end: End) -> Option<&[u8]> {
         let mut unread = self.writes.range::<[u8], _>(self.scans[scan].unread()?.bounds());
         let next = if end == End::Start { unread.next() } else { unread.next_back() };
         next.map(|(key, _)| &**key)
     }
 
-    /// The first scan that sees the last write to `key`.
+    /// Returns the number of the first scan that can see the most recent write to `key`.
     pub fn first_scan_of(&self, key: &[u8]) -> usize {
         self.writes.get(key).and_then(|versions| versions.last()).map_or(0, |last| last.from_scan)
     }
 
-    /// The gap that contains `key`, unless gaps have removals that the scan does not see.
+    /// Returns the fully removed range that contains `key`, unless some of the recorded removals
+    /// are too recent for the scan to see.
     pub fn gap_around(&self, scan: usize, key: &[u8]) -> Option<Range<Vec<u8>>> {
         self.gaps.around(key).filter(|_| scan >= self.gaps_from)
     }
 
-    /// Adds a range that has no keys for `from_scan` and all later scans.
+    /// Records a range that is empty for `from_scan` and all later scans.
     pub fn add_gap(&mut self, gap: Range<Vec<u8>>, from_scan: usize) {
         self.gaps_from = self.gaps_from.max(from_scan);
         self.gaps.add(gap);
     }
 
-    /// Returns the number of the new scan.
+    /// Registers a new scan of `range` and returns its number.
     pub fn begin_scan(&mut self, range: Span, in_flight: &AllInFlight) -> usize {
         let number = self.scans.len();
         if number == 0 {

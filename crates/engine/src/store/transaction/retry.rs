@@ -1,10 +1,11 @@
-//! Repeats a transaction until it commits.
+//! Retries a transaction until it commits, escalating from optimistic attempts to exclusive write
+//! access.
 //!
-//! | run | reads | other writers |
+//! | attempt | reads from | other writers |
 //! |---|---|---|
-//! | 1, 2 | usually the newest state; stops at the first newer write | continue |
-//! | 3 | a snapshot, so it runs to its end and shows how long it takes | continue |
-//! | later | a snapshot | wait for its [turn](crate::store::turns) |
+//! | 1, 2 | usually the newest state, aborting at the first newer write | continue |
+//! | 3 | a snapshot, so that it runs to completion and can be timed | continue |
+//! | later | a snapshot | wait until the transaction's [turn](crate::store::turns) ends |
 
 use super::commit::LogState;
 use super::{Source, Transaction};
@@ -13,24 +14,26 @@ use crate::store::KvStore;
 use crate::store::turns::Contender;
 
 const RUNS_WITHOUT_TURN: u32 = 3;
-/// Only for conflicts with writes that wait for no turn, such as those of replicated logs.
+/// Maximum number of attempts. It is reached only through conflicts with writes that ignore
+/// exclusive access, such as those of replicated logs.
 const MOST_RUNS: u32 = 10_000;
-/// How often a transaction is repeated because its snapshot has ended. If one snapshot needs too much
-/// memory, all end.
+/// Maximum number of retries after the transaction's snapshot has been invalidated. Retrying is
+/// worthwhile because one snapshot that uses too much memory invalidates all of them.
 const MOST_ENDED_SNAPSHOTS: u32 = 8;
 
-/// The state of a transaction between its runs.
+/// The retry state that a transaction carries between attempts.
 struct Runs<'a> {
     store: &'a KvStore,
     count: u32,
     source: Source,
     ended_snapshots: u32,
     contender: Contender<'a>,
-    /// The state of the log when the last run began, if it had a turn.
+    /// The state of the log when the previous attempt began, if that attempt had exclusive write
+    /// access.
     log_state: Option<LogState>,
 }
 
-/// Runs `run` until no other write is in its way. See [`KvStore::transaction`].
+/// Calls `run` repeatedly until it completes without a conflict. See [`KvStore::transaction`].
 pub fn run<T, E: From<Error>>(
     store: &KvStore,
     mut run: impl FnMut(&mut Transaction) -> std::result::Result<T, E>,
@@ -66,7 +69,8 @@ impl Runs<'_> {
         self.count += 1;
         match self.count {
             1 => {}
-            // A run during the turn of another transaction would probably be wasted.
+            // Wait while another transaction has exclusive write access, because an attempt made
+            // now would probably be wasted.
             2..=RUNS_WITHOUT_TURN => core.writer.turns.admit()?,
             MOST_RUNS.. => return Err(Error::Conflict),
             _ => self.contender.keep_turn()?,
@@ -81,7 +85,7 @@ impl Runs<'_> {
         Ok(run)
     }
 
-    /// Commits a run. Returns `false` if the transaction must be repeated.
+    /// Tries to commit an attempt. Returns `false` if the transaction must be retried.
     fn end(&mut self, transaction: Transaction) -> Result<bool> {
         let mut disk_full = None;
         match transaction.commit(self.store.core(), &mut self.contender.turn, &mut disk_full) {
@@ -90,7 +94,8 @@ impl Runs<'_> {
             Err(Error::SnapshotEnded) if self.ended_snapshots < MOST_ENDED_SNAPSHOTS => {
                 self.ended_snapshots += 1;
                 drop(transaction);
-                // Until this memory is free, the next write would end the next snapshot, too.
+                // Free the old snapshot's history now, or the next write would exceed the memory
+                // limit and invalidate the new snapshot too.
                 self.store.contents().keyspaces.free_history();
             }
             Err(Error::SnapshotEnded) => return Err(disk_full.unwrap_or(Error::SnapshotEnded)),

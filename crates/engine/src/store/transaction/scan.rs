@@ -1,4 +1,5 @@
-//! How far a transaction has read a range.
+//! Tracks how much of a range a transaction has read from each end, so that only those parts are
+//! checked for conflicts.
 //!
 //! ```text
 //!  ├── read ──┤ unread: writes of others are no conflict ├── read ──┤
@@ -13,7 +14,7 @@ use crate::store::ordered::End;
 pub(super) struct Scan {
     range: Span,
     unread: Span,
-    /// Whether the results depend on `unread`, too.
+    /// Whether the scan's results depend on the whole range, including the part in `unread`.
     depends_on_all: bool,
 }
 
@@ -22,12 +23,12 @@ impl Scan {
         Scan { unread: range.clone(), range, depends_on_all: false }
     }
 
-    /// `None` if it is empty.
+    /// Returns the part of the range that has not been read, or `None` if nothing remains.
     pub fn unread(&self) -> Option<&Span> {
         Some(&self.unread).filter(|unread| !unread.is_empty())
     }
 
-    /// Notes that all keys are read from an end up to these, including them.
+    /// Marks everything from the given end up to and including `keys` as read.
     pub fn pass(&mut self, end: End, keys: Range<Vec<u8>>) {
         match end {
             End::Start => self.unread.start = keys.end,
@@ -39,8 +40,9 @@ impl Scan {
         self.depends_on_all = true;
     }
 
-    /// The parts that must not change before the commit. None is empty, and none overlaps another: each
-    /// scan that takes a job from a queue covers all earlier ones.
+    /// Returns the non-empty, disjoint ranges that must be unchanged at commit. Overlapping ranges
+    /// are merged to avoid repeated checks: when jobs are popped from a queue, for example, each
+    /// scan covers all earlier ones.
     pub fn all_read_parts(scans: &[Scan]) -> Vec<Span> {
         let mut parts = Vec::from_iter(scans.iter().flat_map(Scan::read_parts));
         parts.sort_unstable_by(|one, other| one.start.cmp(&other.start));

@@ -6,23 +6,28 @@ use crate::options::StoreAccess;
 use crate::store::Keyspace;
 use crate::store::keyspace_change::KeyspaceChange;
 
-/// The types of a [`TypedKeyspace`](crate::TypedKeyspace). Methods that take bytes ignore them.
+/// Managing the key and value types recorded for a [`TypedKeyspace`](crate::TypedKeyspace). Methods
+/// that take raw bytes ignore these types.
 impl Keyspace {
-    /// The recorded types. They stay when the keyspace is cleared or renamed.
+    /// Returns the recorded key and value types, if any. They are preserved when the keyspace is
+    /// cleared or renamed.
     pub fn types(&self) -> Option<KeyspaceTypes> {
         self.contents().segments.keyspaces(|catalog| catalog.types(self.number()))
     }
 
-    /// Checks the recorded types. If there are none, records these durably, unless the store is
-    /// read-only. [`TypedKeyspace::new`](crate::TypedKeyspace::new) calls this, and so should a program
-    /// that copies an [`export`](Keyspace::export) to another keyspace.
+    /// Checks that the recorded types match `expected`. If none are recorded and the store is
+    /// writable, durably records `expected`.
+    ///
+    /// [`TypedKeyspace::new`](crate::TypedKeyspace::new) calls this automatically. A program that
+    /// copies an [`export`](Keyspace::export) into another keyspace should call it too.
     ///
     /// # Errors
-    /// [`Error::KeyspaceTypes`], and as [`clear`](Keyspace::clear).
+    /// Returns [`Error::KeyspaceTypes`] if the types differ, and can otherwise fail like
+    /// [`clear`](Keyspace::clear).
     pub fn require_types(&self, expected: KeyspaceTypes) -> Result<()> {
         if self.types().is_none() && self.core().options.access == StoreAccess::ReadWrite {
             let change = KeyspaceChange::adding(self.core())?;
-            // Another thread may have recorded some meanwhile.
+            // Check again under the lock, because another thread may have just recorded types.
             if self.types().is_none() {
                 return change.set_types(self.number(), Some(expected));
             }
@@ -37,10 +42,11 @@ impl Keyspace {
         }
     }
 
-    /// Removes the recorded types, so that others can be recorded. It converts no entry.
+    /// Removes the recorded types so that different ones can be recorded. Existing entries are not
+    /// converted.
     ///
     /// # Errors
-    /// As [`clear`](Keyspace::clear).
+    /// Returns the same errors as [`clear`](Keyspace::clear).
     pub fn forget_types(&self) -> Result<()> {
         KeyspaceChange::adding(self.core())?.set_types(self.number(), None)
     }

@@ -1,4 +1,4 @@
-//! The values of typed keyspaces.
+//! Serialization of the values stored in typed keyspaces.
 
 #[cfg(doc)]
 use super::TypedKeyspace;
@@ -27,13 +27,14 @@ use super::TypedKeyspace;
 /// }
 /// ```
 pub trait StoredValue: Sized {
-    /// The name that a [`TypedKeyspace`] records. Keep it as long as the type can read its old values.
+    /// Returns the type name that a [`TypedKeyspace`] records. Keep the name unchanged for as long
+    /// as the type can still decode previously stored values.
     fn value_type() -> String;
 
-    /// The bytes to store.
+    /// Serializes the value to bytes.
     fn to_value(&self) -> Vec<u8>;
 
-    /// The value with these bytes. `None` if no value of this type has them.
+    /// Deserializes a value, or returns `None` if the bytes are not a valid encoding of this type.
     fn from_value(value: &[u8]) -> Option<Self>;
 }
 
@@ -100,7 +101,7 @@ impl StoredValue for bool {
     }
 }
 
-/// For a set of keys.
+/// The unit type is stored as an empty value, which lets a keyspace act as a set of keys.
 impl StoredValue for () {
     fn value_type() -> String {
         "()".to_owned()

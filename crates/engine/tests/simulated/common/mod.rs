@@ -1,4 +1,5 @@
-//! What the tests of the promises share: a workload with its model, and a look at what is found.
+//! Shared infrastructure for testing the durability guarantees: workloads, a model of their
+//! expected results, and checks of what recovery actually finds.
 //!
 //! ```text
 //!  workload ─ run on ─▶ simulated disk ─ crash, fault, bit flip ─▶ image ─ reopen ─▶ observed
@@ -6,8 +7,10 @@
 //! ```
 //!
 //! # Invariants
-//! - The same workload makes the same disk calls in the same order, so that a call has a number.
-//! - The model never asks the store: what it allows follows from the steps alone.
+//! - A workload always makes the same disk calls in the same order, so each call can be identified
+//!   by its number.
+//! - The model never consults the store. The allowed outcomes are derived from the workload's steps
+//!   alone.
 
 pub mod model;
 pub mod observe;
@@ -27,35 +30,36 @@ pub use self::store::KvStore;
 /// The directory of the store on the simulated disk.
 pub const STORE: &str = "/db";
 
-/// The folder of its files.
+/// Returns the folder that holds the test store's files.
 pub fn folder() -> PathBuf {
     Path::new(STORE).join("segments")
 }
 
-/// Small segments, no threads. With `ARYAVARTH_COMPRESSION=always`, compaction compresses values.
+/// Returns options with small segments and no background threads. With
+/// `ARYAVARTH_COMPRESSION=always`, compaction also compresses values.
 pub fn tiny() -> Options {
     let is_on = std::env::var_os("ARYAVARTH_COMPRESSION").is_some_and(|value| value == "always");
     Options::tiny().compression(if is_on { Compression::Always } else { Compression::Auto })
 }
 
-/// The options of all tests.
+/// Returns the store options that all simulated tests use.
 pub fn options(disk: &SimDisk, durability: Durability) -> Options {
     let options = tiny().durability(durability).disk(Arc::new(disk.clone()));
     if IS_COLD.get() { options.memory_budget(0).colliding_hashes() } else { options }
 }
 
 thread_local! {
-    /// Whether hashes collide in the test on this thread, and all pages are evicted before each step.
-    /// Sets are then blind.
+    /// Whether this thread's test uses colliding hashes and evicts all pages before each step, so
+    /// that writes skip reading the records that they replace.
     pub static IS_COLD: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether the long version of the tests was asked for.
+/// Returns whether the slow, exhaustive version of the tests was requested.
 pub fn is_exhaustive() -> bool {
     std::env::var_os("ARYAVARTH_EXHAUSTIVE").is_some_and(|value| value == "1")
 }
 
-/// Says what was being tried if the test panics while this lives.
+/// A guard that prints a description of the current test case if the test panics while it is alive.
 pub struct Context<F: Fn() -> String>(pub F);
 
 impl<F: Fn() -> String> Drop for Context<F> {

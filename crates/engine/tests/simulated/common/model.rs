@@ -1,4 +1,4 @@
-//! What a store must hold after each step of a workload.
+//! A model of what a store must contain after each step of a workload.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,16 +8,16 @@ use aryavarth::UnixMillis;
 /// A key or a value.
 pub type Bytes = Vec<u8>;
 
-/// A value and until when it lasts.
+/// A value and its expiry time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Value {
-    /// Its bytes.
+    /// The contents of the value.
     pub bytes: Bytes,
-    /// When it expires, if it does.
+    /// The value's expiry time, or `None` if it never expires.
     pub expires_at: Option<UnixMillis>,
 }
 
-/// All keys with their values, expired ones perhaps among them.
+/// All keys and values of a store, possibly including expired ones.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Contents(pub BTreeMap<Bytes, Value>);
 
@@ -34,14 +34,14 @@ impl std::fmt::Debug for Contents {
 }
 
 impl Contents {
-    /// What of it can be read at `now`.
+    /// Returns the entries that have not expired at `now`.
     pub fn visible(&self, now: UnixMillis) -> Contents {
         let lasts = |value: &Value| value.expires_at.is_none_or(|at| at > now);
         let entries = self.0.iter().filter(|(_, value)| lasts(value));
         Contents(entries.map(|(key, value)| (key.clone(), value.clone())).collect())
     }
 
-    /// Gives a key a value for good, or takes it away.
+    /// Sets `key` to `bytes` with no expiry time, or removes it if `bytes` is `None`.
     pub fn put(&mut self, key: &[u8], bytes: Option<&[u8]>) {
         match bytes {
             Some(bytes) => {
@@ -52,25 +52,26 @@ impl Contents {
         }
     }
 
-    /// Whether `key` can be read at `now`.
+    /// Returns whether `key` exists and has not expired at `now`.
     pub fn has(&self, key: &[u8], now: UnixMillis) -> bool {
         self.0.get(key).is_some_and(|value| value.expires_at.is_none_or(|at| at > now))
     }
 }
 
-/// One thing done to a store.
+/// One operation in a test workload.
 #[derive(Clone, Debug)]
 pub enum Step {
     Set(Bytes, Bytes),
     SetExpiring(Bytes, Bytes, Duration),
     SetIfAbsent(Bytes, Bytes),
     SetIfPresent(Bytes, Bytes),
-    /// The key, the value it must have, and its new one, if any.
+    /// A compare-and-swap, with the key, the expected value, and the new value or `None` to remove
+    /// the key.
     Swap(Bytes, Bytes, Option<Bytes>),
     Remove(Bytes),
-    /// Has the value expire later, or never.
+    /// Sets the key's time to live, or clears it if `None`.
     Expire(Bytes, Option<Duration>),
-    /// Sets, and removes where there is no value, as one.
+    /// An atomic batch that sets each key, or removes it if its value is `None`.
     Batch(Vec<(Bytes, Option<Bytes>)>),
     Advance(Duration),
     Sync,
@@ -81,7 +82,7 @@ pub enum Step {
 }
 
 impl Step {
-    /// Does the step to `contents` at `now`; says whether it wrote anything.
+    /// Applies the step to the model at time `now`, and returns whether it wrote anything.
     pub fn apply(&self, contents: &mut Contents, now: UnixMillis) -> bool {
         match self {
             Step::Set(key, value) => contents.put(key, Some(value)),
@@ -123,7 +124,8 @@ impl Step {
         true
     }
 
-    /// Whether, once it has succeeded, all before it survives a power cut whatever the durability.
+    /// Returns whether this step, once it succeeds, makes all earlier writes durable regardless of
+    /// the durability setting.
     pub fn syncs(&self) -> bool {
         matches!(
             self,
@@ -132,17 +134,18 @@ impl Step {
     }
 }
 
-/// A workload with the contents after each of its steps.
+/// A workload together with the expected contents after each of its steps.
 #[derive(Clone, Debug)]
 pub struct History {
-    /// The steps.
+    /// The workload's operations, in order.
     pub steps: Vec<Step>,
-    /// The contents before the first step, after it, after the second, …
+    /// The expected contents after each number of steps. Index 0 holds the initial contents.
     pub after: Vec<Contents>,
 }
 
 impl History {
-    /// The history of `steps` on a store that held `start`, begun at `now`.
+    /// Computes the expected results of running `steps`, starting at time `now`, on a store that
+    /// contains `start`.
     pub fn new(start: Contents, steps: Vec<Step>, mut now: UnixMillis) -> History {
         let mut contents = start;
         let mut after = vec![contents.clone()];
@@ -156,7 +159,7 @@ impl History {
         History { steps, after }
     }
 
-    /// Every key that is ever used.
+    /// Returns every key that exists at some point in the workload, in sorted order.
     pub fn keys(&self) -> Vec<Bytes> {
         let mut keys: Vec<Bytes> = self.after.iter().flat_map(|c| c.0.keys().cloned()).collect();
         keys.sort_unstable();

@@ -1,4 +1,5 @@
-//! What is found in an image: opened, read in full, verified, written to, and opened again.
+//! Checks a disk image left by a crash by opening it, reading and verifying it, writing to it, and
+//! reopening it.
 
 use std::path::Path;
 
@@ -8,10 +9,10 @@ use aryavarth::{Create, Durability};
 use super::model::{Bytes, Contents, Value};
 use super::{KvStore, STORE, options};
 
-/// The values of `keys`, asked for one by one.
+/// Reads each of `keys` individually and returns the values found.
 ///
 /// # Panics
-/// If one cannot be read, or the store counts fewer keys, or more than there are.
+/// Panics if a key cannot be read, or if the store's key count is impossibly low or high.
 pub fn values(store: &KvStore, keys: &[Bytes]) -> Contents {
     let mut found = Contents::default();
     for key in keys {
@@ -26,10 +27,10 @@ pub fn values(store: &KvStore, keys: &[Bytes]) -> Contents {
     found
 }
 
-/// Reads everything in `store`, both by going over it and by asking for each key.
+/// Reads the whole store, both by iterating and by looking up each key.
 ///
 /// # Panics
-/// If anything cannot be read, or the two ways differ, or a key shows twice.
+/// Panics if anything cannot be read, if the two methods disagree, or if a key appears twice.
 pub fn contents(store: &KvStore, keys: &[Bytes]) -> Contents {
     let mut found = Contents::default();
     for entry in store.iter() {
@@ -42,28 +43,30 @@ pub fn contents(store: &KvStore, keys: &[Bytes]) -> Contents {
     found
 }
 
-/// Opens the store of an image that a crash left.
+/// Opens the store in a disk image left by a crash.
 ///
 /// # Panics
-/// If it does not open.
+/// Panics if the store cannot be opened.
 pub fn open(image: &SimDisk, durability: Durability) -> KvStore {
     let opened = KvStore::open_with(STORE, options(image, durability));
     opened.unwrap_or_else(|error| panic!("does not open after a crash: {error}"))
 }
 
-/// How much is tried with an image.
+/// How thoroughly a crash image is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Depth {
-    /// It is opened and read.
+    /// Only open the store and read its keys.
     Brief,
-    /// It is verified, opened a second time after another power cut, and written, which must last.
+    /// Additionally verify the store, reopen it after another power failure, and check that new
+    /// writes are durable.
     Thorough,
 }
 
-/// Opens an image and returns what it holds, after checking what must hold of any image.
+/// Opens a crash image, checks the invariants that every image must satisfy, and returns its
+/// contents.
 ///
 /// # Panics
-/// If any of it does not hold.
+/// Panics if any invariant is violated.
 pub fn recover(image: &SimDisk, durability: Durability, keys: &[Bytes], depth: Depth) -> Contents {
     let store = open(image, durability);
     if depth == Depth::Brief {
@@ -72,7 +75,7 @@ pub fn recover(image: &SimDisk, durability: Durability, keys: &[Bytes], depth: D
     let found = contents(&store, keys);
     let report = store.verify(|_| {}).expect("an open store can be verified");
     assert!(report.is_intact(), "corruption after a crash: {:?}", report.corruption);
-    // What was read once must not be lost by a second crash.
+    // Data that was readable after the first recovery must survive a second crash.
     let again = image.crashed_image(CrashPlan::LoseUnsynced);
     assert_eq!(values(&open(&again, durability), keys), found, "a second opening differs");
     let expected = write_some(&store, keys, found.clone());
@@ -86,7 +89,7 @@ pub fn recover(image: &SimDisk, durability: Durability, keys: &[Bytes], depth: D
     found
 }
 
-/// Writes to a store that holds `contents`; returns what it must hold then.
+/// Makes a few writes to a store that holds `contents`, and returns the expected new contents.
 fn write_some(store: &KvStore, keys: &[Bytes], mut contents: Contents) -> Contents {
     for (number, key) in [&keys[0], &keys[keys.len() / 2]].into_iter().enumerate() {
         let value = [b'n', number as u8];
@@ -98,7 +101,7 @@ fn write_some(store: &KvStore, keys: &[Bytes], mut contents: Contents) -> Conten
     contents
 }
 
-/// What a backup holds; none if it is not whole.
+/// Returns the contents of a backup, or `None` if it is incomplete.
 pub fn backup(image: &SimDisk, directory: &str, keys: &[Bytes]) -> Option<Contents> {
     let options = options(image, Durability::Always).create(Create::Never);
     let store = KvStore::open_with(Path::new(directory), options).ok()?;
@@ -106,7 +109,8 @@ pub fn backup(image: &SimDisk, directory: &str, keys: &[Bytes]) -> Option<Conten
     Some(values(&store, keys))
 }
 
-/// A number that identifies an image: the same for the same files with the same bytes.
+/// Returns a hash of an image's file names and contents, so that identical images can be
+/// recognized.
 pub fn fingerprint(image: &SimDisk) -> u128 {
     let mut hasher = xxhash_rust::xxh3::Xxh3::new();
     for (path, length) in image.files() {

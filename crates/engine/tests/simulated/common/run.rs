@@ -1,4 +1,4 @@
-//! Runs a workload on a simulated disk until it ends or the machine stops.
+//! Runs a workload on a simulated disk until it finishes or the simulated machine crashes.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -11,36 +11,36 @@ use aryavarth::{Durability, Expected, Options, Result, SetOptions, WriteBatch};
 use super::model::{History, Step};
 use super::{IS_COLD, KvStore, STORE, options};
 
-/// How far a run came.
+/// How far a workload got before it finished or crashed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Progress {
-    /// Steps acknowledged.
+    /// Number of steps that the store acknowledged.
     pub acknowledged: usize,
-    /// Steps that must survive a power cut.
+    /// Number of steps that must survive a power failure.
     pub durable: usize,
-    /// Whether the step after the acknowledged ones was begun.
+    /// Whether another step had been started but not acknowledged.
     pub in_flight: bool,
-    /// Backups that were completed: where, and after how many steps.
+    /// The completed backups, each with its directory and the number of steps that it includes.
     pub backups: Vec<(&'static str, usize)>,
 }
 
 impl Progress {
-    /// How many steps may be found in effect after a power cut.
+    /// Returns the allowed numbers of steps whose effects are present after a power failure.
     pub fn after_power_cut(&self) -> std::ops::RangeInclusive<usize> {
         self.durable..=self.acknowledged + usize::from(self.in_flight)
     }
 
-    /// How many after the process was killed.
+    /// Returns the allowed numbers of steps whose effects are present after the process is killed.
     pub fn after_kill(&self) -> std::ops::RangeInclusive<usize> {
         self.acknowledged..=self.acknowledged + usize::from(self.in_flight)
     }
 }
 
-/// Opens the store and does the steps, until all are done or the machine has stopped. Hands back
-/// the store if it is open at the end.
+/// Opens the store and executes the workload until it finishes or the simulated machine crashes.
+/// Returns the progress, and the store if it is still open.
 ///
 /// # Panics
-/// If a step fails although the machine runs, or does something else than the model says.
+/// Panics if a step fails without a crash, or if its result differs from the model's.
 pub fn run(
     history: &History,
     disk: &SimDisk,
@@ -96,7 +96,8 @@ pub fn run(
         if interval_ended {
             rested = Duration::ZERO;
         }
-        // A segment was ended and, as the store has no threads, sealed in the same step.
+        // This step filled a segment. Without background threads it was sealed immediately, which
+        // made all earlier steps durable.
         if segments.is_some_and(|before| store.stats().segments > before) {
             progress.durable = progress.durable.max(index);
         }
@@ -110,10 +111,10 @@ pub fn run(
     (progress, Some(store))
 }
 
-/// Does one step; says whether it wrote.
+/// Executes one step against the store, and returns whether it wrote anything.
 ///
 /// # Errors
-/// The store's.
+/// Returns any error from the store.
 pub fn perform(store: &KvStore, disk: &SimDisk, step: &Step) -> Result<bool> {
     let with = |key, value, options: SetOptions<'_>| {
         store.set_with(key, value, options).map(|outcome| outcome.is_written())
@@ -161,10 +162,10 @@ fn unless_crashed<T>(disk: &SimDisk, what: impl Display, outcome: Result<T>) -> 
     }
 }
 
-/// Opens the store.
+/// Opens the test store on `disk`.
 ///
 /// # Errors
-/// The store's.
+/// Fails if the store cannot be opened.
 pub fn reopen(disk: &SimDisk, durability: Durability) -> Result<KvStore> {
     let options: Options = options(disk, durability);
     KvStore::open_with(STORE, options)

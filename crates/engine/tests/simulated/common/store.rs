@@ -6,7 +6,7 @@ use std::path::Path;
 
 use aryavarth::{BackupReport, Compacted, Keyspace, Options, Result, Stats, VerifyReport};
 
-/// A store whose keys are in the keyspace under test. Otherwise as the original.
+/// A wrapper around the real `KvStore` that directs key operations to the keyspace under test.
 #[derive(Clone, Debug)]
 pub struct KvStore {
     whole: aryavarth::KvStore,
@@ -21,7 +21,7 @@ impl Deref for KvStore {
     }
 }
 
-/// Whether the tests use an ordered keyspace.
+/// Returns whether the tests are configured to use an ordered keyspace.
 pub fn is_ordered() -> bool {
     std::env::var_os("ARYAVARTH_KEYSPACE").is_some_and(|value| value == "ordered")
 }
@@ -35,7 +35,7 @@ impl KvStore {
         Ok(KvStore { whole, keyspace })
     }
 
-    /// The original, for what concerns no keyspace.
+    /// Returns the underlying store, for operations that are not specific to a keyspace.
     pub fn whole(&self) -> &aryavarth::KvStore {
         &self.whole
     }

@@ -1,22 +1,23 @@
-//! The workloads: small enough to be tried at every call, and with a bit of everything.
+//! Workloads for the crash and fault tests. They cover every kind of operation, yet are small
+//! enough to be interrupted at every disk call.
 
 use std::time::Duration;
 
 use super::model::{Bytes, Step};
 
-/// A key that many steps share.
+/// Returns the key with the given number, so that different steps can refer to the same key.
 pub fn key(number: usize) -> Bytes {
     format!("key-{number:02}").into_bytes()
 }
 
-/// A value that no other call returns: it starts with `name` and has `length` bytes.
+/// Returns a recognizable value that starts with `name` and is padded to `length` bytes.
 pub fn value(name: &str, length: usize) -> Bytes {
     let mut bytes = name.as_bytes().to_vec();
     bytes.resize(length.max(name.len()), b'.');
     bytes
 }
 
-/// Writes steps down, giving each value a name of its own.
+/// A builder for a sequence of workload steps that gives every written value unique contents.
 #[derive(Default)]
 pub struct Script {
     steps: Vec<Step>,
@@ -24,7 +25,7 @@ pub struct Script {
 }
 
 impl Script {
-    /// No steps.
+    /// Creates an empty script.
     pub fn new() -> Script {
         Script::default()
     }
@@ -46,18 +47,18 @@ impl Script {
         self.step(Step::Set(key(number), value))
     }
 
-    /// Sets key `number` for `millis` milliseconds.
+    /// Sets key `number` to a new value that expires after `millis` milliseconds.
     pub fn set_for(&mut self, number: usize, length: usize, millis: u64) -> &mut Script {
         let value = self.next_value(length);
         self.step(Step::SetExpiring(key(number), value, Duration::from_millis(millis)))
     }
 
-    /// Has the value of key `number` expire in `millis` milliseconds.
+    /// Makes key `number` expire in `millis` milliseconds.
     pub fn expire(&mut self, number: usize, millis: u64) -> &mut Script {
         self.step(Step::Expire(key(number), Some(Duration::from_millis(millis))))
     }
 
-    /// Has the value of key `number` never expire.
+    /// Removes the expiry deadline of key `number`.
     pub fn persist(&mut self, number: usize) -> &mut Script {
         self.step(Step::Expire(key(number), None))
     }
@@ -67,7 +68,8 @@ impl Script {
         self.step(Step::Remove(key(number)))
     }
 
-    /// Sets the keys of `set` to new values of `length` bytes and removes those of `remove`, as one.
+    /// Atomically sets the keys in `set` to new values of `length` bytes and removes the keys in
+    /// `remove`.
     pub fn batch(&mut self, set: &[usize], remove: &[usize], length: usize) -> &mut Script {
         let mut operations: Vec<_> =
             set.iter().map(|number| (key(*number), Some(self.next_value(length)))).collect();
@@ -87,18 +89,18 @@ impl Script {
         self.step(Step::SetIfPresent(key(number), value))
     }
 
-    /// Lets time pass.
+    /// Advances the simulated clock by `millis` milliseconds.
     pub fn advance(&mut self, millis: u64) -> &mut Script {
         self.step(Step::Advance(Duration::from_millis(millis)))
     }
 
-    /// The steps.
+    /// Returns the recorded steps and leaves the script empty.
     pub fn end(&mut self) -> Vec<Step> {
         std::mem::take(&mut self.steps)
     }
 }
 
-/// Every sort of write, over a few segments.
+/// Returns a workload with every kind of write, spanning several segments.
 pub fn writes() -> Vec<Step> {
     let mut script = Script::new();
     script.set(1, 40).set(2, 300).set(1, 7).remove(2).remove(3);
@@ -116,7 +118,7 @@ pub fn writes() -> Vec<Step> {
     script.end()
 }
 
-/// Compaction, checkpoints, backups and reopening, each with something before and after it.
+/// Returns a workload that interleaves writes with compactions, checkpoints, backups and reopening.
 pub fn maintenance() -> Vec<Step> {
     let mut script = Script::new();
     for number in 0..8 {
@@ -132,28 +134,29 @@ pub fn maintenance() -> Vec<Step> {
     script.end()
 }
 
-/// Tombstones, and expired values that stand for them, in segments that are compacted before those
-/// with the values they hide.
+/// Returns a workload in which tombstones, and expired values that act as tombstones, are compacted
+/// before the older values that they shadow.
 pub fn tombstones() -> Vec<Step> {
     let mut script = Script::new();
-    // Mostly live: compacted late.
+    // Fill a segment that stays mostly live, so that it is compacted late.
     for number in 0..4 {
         script.set(number, 900);
     }
-    // Mostly stale: compacted first.
+    // Fill a segment that becomes mostly stale, so that it is compacted first.
     script.set(5, 900).set(5, 900).set(5, 900).remove(0).set_for(1, 100, 10).advance(20);
     script.step(Step::Compact).set(6, 800).step(Step::Compact).set(0, 10).remove(0);
     script.step(Step::Checkpoint).step(Step::Compact).step(Step::Reopen).set(7, 10);
     script.end()
 }
 
-/// Values that get another deadline, and are not written again for that, among maintenance that moves them.
+/// Returns a workload that changes expiry deadlines without rewriting the values, interleaved with
+/// maintenance that moves those values.
 pub fn deadlines() -> Vec<Step> {
     let mut script = Script::new();
     for number in 0..6 {
         script.set(number, 700);
     }
-    // What the first segments lose, so that they are compacted.
+    // Overwrite some keys, so that the first segments contain stale records and get compacted.
     script.set(1, 20).set(4, 20).expire(0, 50).persist(0).expire(0, 40).expire(2, 30);
     script.step(Step::Compact).expire(0, 60).step(Step::Checkpoint).expire(3, 20).persist(2);
     script.advance(45).set(2, 10).step(Step::Compact).persist(0).expire(5, 500);
@@ -163,8 +166,8 @@ pub fn deadlines() -> Vec<Step> {
     script.end()
 }
 
-/// For stores with colliding hashes: sets of new keys and of old ones, each followed by something that
-/// must cope with displaced entries.
+/// Returns a workload for stores with colliding hashes. It sets new and existing keys, each time
+/// followed by an operation that must handle displaced index entries.
 pub fn collisions() -> Vec<Step> {
     let mut script = Script::new();
     for number in 0..5 {
@@ -176,7 +179,7 @@ pub fn collisions() -> Vec<Step> {
     script.end()
 }
 
-/// A longer mix of all, chosen by a fixed series of numbers.
+/// Returns a random mix of `steps` operations of all kinds, determined by `seed`.
 pub fn long(steps: usize, seed: u64) -> Vec<Step> {
     let mut script = Script::new();
     let mut random = fastrand::Rng::with_seed(seed);

@@ -1,4 +1,4 @@
-//! Every sort of corruption, everywhere.
+//! Applies each kind of corruption at positions throughout a store's files.
 
 use std::path::Path;
 
@@ -13,13 +13,14 @@ fn place(path: &Path, start: u64, end: u64) -> Place {
     Place { path: path.to_owned(), bytes: start..end }
 }
 
-/// All of a file, and what a verdict on it may name behind its end.
+/// Returns a range that covers the whole file, including any offset past its end that an error may
+/// report.
 fn whole(path: &Path) -> Place {
     place(path, 0, u64::MAX)
 }
 
-/// The bits of the byte at `offset` that are tried: all; of a checkpoint, which is long and mostly
-/// checksums of nothing, a few.
+/// Returns the bits to flip in the byte at `offset`: three by default, or all in exhaustive mode.
+/// Checkpoints get fewer, because they are long and mostly consist of checksums of empty data.
 fn bits(path: &Path, offset: u64, length: u64) -> Vec<u8> {
     let rotating = (offset % 8) as u8;
     let is_checkpoint = path.ends_with("checkpoint");
@@ -42,7 +43,8 @@ fn a_flipped_bit_in_a_closed_store() {
             for bit in bits(&path, offset, length) {
                 let _context = Context(|| format!("{} byte {offset} bit {bit}", path.display()));
                 let touched = [place(&path, offset, offset + 1)];
-                // A manifest and a checkpoint are whole or not: any place in them will do.
+                // Manifests and checkpoints are validated as a whole, so an error may report any
+                // offset in them.
                 let is_log = path.extension().is_some_and(|extension| extension == "seg");
                 let touched = if is_log { touched } else { [whole(&path)] };
                 subject.judge(|disk| disk.flip_bit(&path, offset, bit), &touched, Tail::Proven);
@@ -74,7 +76,7 @@ fn corruption_of_a_killed_store() {
             taken_back += u64::from(lost);
         }
     }
-    // Exactly the bytes of the last commit, and none before it, are what a flip can take back.
+    // A bit flip rolls back the last commit if and only if it hits that commit's own bytes.
     let last_length = subject.places[&b"key-10"[..]].bytes.end - start;
     assert_eq!(taken_back, last_length);
     assert!(unproven >= last_length);
@@ -107,7 +109,8 @@ fn swapped_blocks() {
     }
 }
 
-/// A block of a segment; all of a file that is whole or not.
+/// Returns the range affected by corrupting a block: the block itself in a segment, or the entire
+/// file if it is validated as a whole.
 fn touch(path: &Path, offset: u64, length: u64) -> Place {
     let is_log = path.extension().is_some_and(|extension| extension == "seg");
     if is_log { place(path, offset, offset + length) } else { whole(path) }
@@ -199,7 +202,8 @@ fn zeroed_blocks() {
     }
 }
 
-/// An older version of a file is whole in itself; only the other files reveal it.
+/// An older version of a file is internally consistent, so it can only be detected by comparing it
+/// with the other files.
 #[test]
 fn older_versions_of_files() {
     let subject = Subject::new(Rest::Closed);
@@ -225,7 +229,8 @@ fn older_versions_of_files() {
     assert!(tried > 6);
 }
 
-/// The manifest knows the end of a store that was closed, though nothing was written since it was killed.
+/// Closing a store records the end of its log in the manifest, even if nothing was written since it
+/// was last killed.
 #[test]
 fn corruption_of_a_store_that_was_killed_and_then_closed() {
     for durability in [Durability::Always, Durability::Os] {
@@ -242,13 +247,15 @@ fn corruption_of_a_store_that_was_killed_and_then_closed() {
     }
 }
 
-/// A table of numbers looks like many records. Of one that was cut off in the middle of its writing nothing is missed.
+/// A value consisting of small integers can resemble a series of records. If its write is torn,
+/// recovery must not report corruption.
 #[test]
 fn a_torn_value_of_numbers_is_no_corruption() {
     tear_numbers(|_| {});
 }
 
-/// What a checkpoint covers is not read again.
+/// A torn value must not be mistaken for corruption after a checkpoint either, when recovery skips
+/// the earlier records.
 #[test]
 fn nor_behind_a_checkpoint() {
     tear_numbers(|store| store.checkpoint().unwrap());
@@ -262,7 +269,7 @@ fn tear_numbers(before: fn(&KvStore)) {
         (0..3_u8).for_each(|number| store.set([number], "x").unwrap());
         before(&store);
         let _ = store.set("rows", &rows);
-        // It is not closed.
+        // Leak the store so that it is not closed cleanly.
         std::mem::forget(store);
     };
     let whole = SimDisk::with_seed(1);

@@ -1,4 +1,5 @@
-//! The stores to be corrupted, what they hold and where, and how a corrupt one is judged.
+//! Builds the stores that the corruption tests modify, records their contents and layout, and
+//! checks their behavior once corrupted.
 
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
@@ -12,44 +13,45 @@ use crate::common::run::reopen;
 use crate::common::workloads::{key, value};
 use crate::common::{KvStore, STORE, folder, options};
 
-/// Where a record stands.
+/// A range of bytes in one of the store's files, such as the location of a record.
 #[derive(Clone, Debug)]
 pub struct Place {
-    /// The file.
+    /// The path of the file.
     pub path: PathBuf,
-    /// The bytes.
+    /// The range of byte offsets within the file.
     pub bytes: Range<u64>,
 }
 
-/// A store at rest.
+/// The files of a closed or killed store, together with its expected contents.
 pub struct Subject {
-    /// The machine.
+    /// The simulated disk that holds the store's files.
     pub disk: SimDisk,
-    /// What the store holds.
+    /// The expected keys and values of the store.
     pub contents: Contents,
-    /// What it held before each of its last commits, the very last at the end.
+    /// The contents before each of the last few commits, oldest first.
     pub before: Vec<Contents>,
     /// Every key ever used.
     pub keys: Vec<Bytes>,
-    /// Where the record of each key is.
+    /// The location of the newest record of each live key.
     pub places: BTreeMap<Bytes, Place>,
-    /// Every record, in the order of the files.
+    /// The location of every record, in file order.
     pub records: Vec<Place>,
-    /// Older versions of its files.
+    /// The paths and contents of earlier versions of the store's files.
     pub older: Vec<(PathBuf, Vec<u8>)>,
 }
 
-/// How a store comes to rest.
+/// How a store is stopped before its files are corrupted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rest {
-    /// It is closed.
+    /// The store is closed cleanly.
     Closed,
-    /// Its process is killed.
+    /// The store's process is killed.
     Killed,
 }
 
 impl Subject {
-    /// A store with survivors, a few segments, a checkpoint, tombstones and a batch.
+    /// Builds a store with several segments, records moved by compaction, a checkpoint, tombstones
+    /// and a batch.
     pub fn new(rest: Rest) -> Subject {
         let disk = SimDisk::with_seed(1);
         let store = reopen(&disk, Durability::Always).unwrap();
@@ -110,34 +112,34 @@ impl Subject {
         Subject { disk, contents, before, keys, places, records, older }
     }
 
-    /// A copy to be corrupted.
+    /// Returns a copy of the disk that a test can corrupt.
     pub fn copy(&self) -> SimDisk {
         self.disk.crashed_image(CrashPlan::KillProcess)
     }
 
-    /// Its files, with their lengths.
+    /// Returns the paths and lengths of the store's data files.
     pub fn files(&self) -> Vec<(PathBuf, u64)> {
         let mut files = self.disk.files();
-        // These hold nothing.
+        // The lock and reserve files contain no data.
         files.retain(|(path, _)| !path.ends_with("lock") && !path.ends_with("reserve"));
         files
     }
 
-    /// Its segments, with their lengths.
+    /// Returns the paths and lengths of the store's segment files.
     pub fn segments(&self) -> Vec<(PathBuf, u64)> {
         let mut files = self.files();
         files.retain(|(path, _)| path.extension().is_some_and(|extension| extension == "seg"));
         files
     }
 
-    /// Where the last commit starts: its file, and the offset.
+    /// Returns the file and offset at which the last commit starts.
     pub fn last_commit(&self) -> (&Path, u64) {
         let last = &self.places[&key(10)];
         (&last.path, last.bytes.start)
     }
 
-    /// Corrupted as `corruption` says, the store is opened, verified and salvaged, and must do all three
-    /// well. `touched` is what was corrupted; nothing else is.
+    /// Applies `corruption` to a copy of the store and checks that opening, verifying and salvaging
+    /// it all behave correctly. `touched` must cover every corrupted byte.
     pub fn judge(&self, corruption: impl Fn(&SimDisk), touched: &[Place], tail: Tail) {
         let corrupt = self.copy();
         corruption(&corrupt);
@@ -162,7 +164,8 @@ impl Subject {
         }
     }
 
-    /// Every key is right or in error. In a tail that cannot be proven, the last commit may be gone.
+    /// Checks that reading each key returns either the correct value or an error. Recent commits
+    /// may be missing if `tail` allows it.
     fn judge_reads(&self, store: &KvStore, tail: Tail) {
         let read = |key: &Bytes| store.get_entry(key).map(|entry| entry.map(value_of));
         let right = |contents: &Contents| {
@@ -220,7 +223,8 @@ impl Subject {
         let store = match KvStore::salvage(STORE, options(disk, Durability::Always)) {
             Ok(store) => store,
             Err(error) => {
-                // Without the list of segments nothing is known to belong together.
+                // Salvage may fail only if the manifest is corrupt, because it is then unknown
+                // which segments belong to the store.
                 let manifest = folder().join("manifest");
                 assert!(touched.iter().any(|place| place.path == manifest), "{error}");
                 return;
@@ -246,15 +250,16 @@ impl Subject {
     }
 }
 
-/// Whether corruption may be taken for a torn tail.
+/// Whether recovery may mistake the corruption for a torn tail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tail {
-    /// It may not.
+    /// The corrupt bytes are known to have been synced, so no commit may be rolled back.
     Proven,
-    /// It may: the bytes are those of the last commit or behind it, in a store that was killed.
+    /// The store was killed and the corruption is in or after its last commit, which may be rolled
+    /// back.
     LastCommit,
-    /// It may: the corruption begins before the last commit and reaches into it, and so takes with it
-    /// the only proof that what is before it was synced.
+    /// The corruption starts before the last commit and extends into it. This destroys the only
+    /// proof that the earlier commits were synced, so they may be rolled back too.
     Reached,
 }
 
@@ -266,7 +271,7 @@ fn value_of(entry: aryavarth::Entry) -> Value {
     Value { bytes: entry.value, expires_at: entry.expires_at }
 }
 
-/// The file and the offset that an error names.
+/// Returns the file and offset reported by a corruption error.
 fn place_of(error: &Error) -> (PathBuf, u64) {
     match error {
         Error::Corrupt { path, offset, .. } => (path.clone(), *offset),
@@ -275,7 +280,7 @@ fn place_of(error: &Error) -> (PathBuf, u64) {
     }
 }
 
-/// Where the newest record of each key that has a value stands, and all records.
+/// Returns the location of the newest record of each live key, and the locations of all records.
 fn records(disk: &SimDisk) -> (BTreeMap<Bytes, Place>, Vec<Place>) {
     let copy = disk.crashed_image(CrashPlan::KillProcess);
     let mut newest: BTreeMap<Bytes, (Sequence, Option<Place>)> = BTreeMap::new();

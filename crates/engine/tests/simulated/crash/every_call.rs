@@ -1,4 +1,5 @@
-//! Stops the machine at every call of a workload and tries everything a crash may leave.
+//! Crashes a workload at every disk call and checks recovery from each disk image that the crash
+//! could leave behind.
 //!
 //! ```text
 //!  run 0:  all the calls, 1 … N
@@ -6,8 +7,8 @@
 //!                                                    └─ crash again while it is reopened
 //! ```
 //!
-//! An image is reopened once, however many crashes lead to it; what is found is then compared with
-//! what each of them allows.
+//! Many crashes produce the same image, so each distinct image is reopened only once. The recovered
+//! contents are then checked against the states allowed by each of those crashes.
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
@@ -21,33 +22,33 @@ use crate::common::observe::Depth;
 use crate::common::run::{Progress, run};
 use crate::common::{Context, is_exhaustive, observe};
 
-/// What was found in an image.
+/// The contents of the store and its backups, as recovered from a crash image.
 #[derive(Clone, Debug)]
 struct Found {
     contents: Contents,
     backups: Vec<(&'static str, Option<Contents>)>,
 }
 
-/// A disk as a workload finds it at its beginning.
+/// A function that creates the disk in its initial state for a workload.
 pub type MakeDisk = fn() -> SimDisk;
 
-/// An enumeration on its way.
+/// Enumerates and checks all crashes of one workload.
 pub struct EveryCall<'a> {
     history: &'a History,
     durability: Durability,
     make_disk: MakeDisk,
-    /// One in so many images is crashed again while it is reopened.
+    /// One in this many images is crashed a second time during recovery.
     again: u128,
-    /// Checks of the raw image, before anybody opens it.
+    /// An additional check that runs on each raw disk image.
     inspect: fn(&SimDisk),
     keys: Vec<Bytes>,
     found: HashMap<u128, Found>,
-    /// Images looked at, counting those seen before.
+    /// Number of crash images checked so far, including duplicates.
     pub images: u64,
 }
 
 impl<'a> EveryCall<'a> {
-    /// All crashes of `history` on a disk that `make_disk` makes.
+    /// Prepares to test every crash of `history` on disks created by `make_disk`.
     pub fn new(history: &'a History, durability: Durability, make_disk: MakeDisk) -> EveryCall<'a> {
         EveryCall {
             history,
@@ -61,20 +62,21 @@ impl<'a> EveryCall<'a> {
         }
     }
 
-    /// Has `inspect` look at every image before it is opened, and after.
+    /// Runs `inspect` on every crash image, both before and after it is opened.
     pub fn inspect_with(mut self, inspect: fn(&SimDisk)) -> EveryCall<'a> {
         self.inspect = inspect;
         self
     }
 
-    /// Tries them all.
+    /// Crashes the workload at every disk call and checks each recovery.
     pub fn run(mut self) {
         let disk = (self.make_disk)();
         let (progress, store) = run(self.history, &disk, self.durability);
         assert_eq!(progress.acknowledged, self.history.steps.len());
         drop(store);
         let trace = disk.trace();
-        // A crash before a read leaves what one before the next change leaves, and promises less.
+        // Skip reads: a crash before a read leaves the same image as a crash before the next
+        // change, with weaker guarantees.
         for call in trace.iter().filter(|call| changes_disk(call)) {
             self.crash_before(call);
             if call.kind == CallKind::Write {
@@ -91,7 +93,7 @@ impl<'a> EveryCall<'a> {
         eprintln!("{} calls, {images} images, {distinct} distinct", trace.len());
     }
 
-    /// The crash at `call`, of which nothing is done.
+    /// Checks a crash immediately before `call`, so that the call has no effect.
     fn crash_before(&mut self, call: &Call) {
         let disk = (self.make_disk)();
         disk.crash_at(call.number);
@@ -103,7 +105,8 @@ impl<'a> EveryCall<'a> {
         }
     }
 
-    /// The process is killed while it writes: the first bytes are with the system.
+    /// Checks killing the process during the write `call`, when only its first bytes have reached
+    /// the operating system.
     fn kill_within(&mut self, call: &Call) {
         for torn in &WRITE_TEARS {
             let disk = (self.make_disk)();
@@ -115,7 +118,7 @@ impl<'a> EveryCall<'a> {
         }
     }
 
-    /// One image: what is found in it must be allowed.
+    /// Checks that the contents recovered from one crash image are among the allowed states.
     fn check(&mut self, disk: &SimDisk, call: &Call, plan: CrashPlan, progress: &Progress) {
         let _context = Context(|| format!("crash at {call:?}, {plan:?}, {progress:?}"));
         self.images += 1;
@@ -130,7 +133,8 @@ impl<'a> EveryCall<'a> {
                 if is_torn && !id.is_multiple_of(8) { Depth::Brief } else { Depth::Thorough };
             let found = self.explore(&image, depth);
             if id.is_multiple_of(self.again) {
-                // What no reader has seen since the process was killed, a power cut may still take.
+                // Unsynced writes that survived the kill may still be lost in a power failure,
+                // because no reader has observed them since.
                 let steps = if is_killed { progress.after_power_cut() } else { allowed.clone() };
                 self.crash_again(&image, steps);
             }
@@ -165,7 +169,8 @@ impl<'a> EveryCall<'a> {
         Found { contents, backups: backups.into() }
     }
 
-    /// Crashes at every call of the reopening, and looks what the next one finds.
+    /// Crashes again at every disk call made while recovering `image`, and checks the recovery
+    /// after that.
     fn crash_again(&self, image: &SimDisk, steps: RangeInclusive<usize>) {
         let whole = image.crashed_image(CrashPlan::KillProcess);
         drop(observe::open(&whole, self.durability));
@@ -195,7 +200,8 @@ impl<'a> EveryCall<'a> {
     }
 }
 
-/// Every plan of the simulated disk; of the many ways to tear a long write, a spread.
+/// Returns every crash plan for `disk`, but only an even sample of the many ways to tear a long
+/// write.
 pub fn plans(disk: &SimDisk) -> Vec<CrashPlan> {
     let mut plans = disk.plans();
     let is_tear = |plan: &CrashPlan| matches!(plan, CrashPlan::TearLast(_));
@@ -209,14 +215,15 @@ pub fn plans(disk: &SimDisk) -> Vec<CrashPlan> {
     plans
 }
 
-/// Up to so many ways to tear a write, all are tried: a short one is torn at every byte.
+/// If a write can be torn in at most this many ways, all are tried, so short writes are torn at
+/// every byte.
 const FEW_TEARS: usize = 260;
-/// Of more, so many.
+/// Approximate number of tear positions sampled for a write that has too many to try them all.
 const SPREAD: usize = 100;
-/// Bytes of a write that are done when the process is killed.
+/// The numbers of bytes of a write that complete before the process is killed.
 const WRITE_TEARS: [usize; 9] = [1, 4, 27, 28, 36, 64, 100, 511, 1000];
 
-/// Whether a call can change what a crash leaves.
+/// Returns whether `call` can affect the disk image that a crash leaves behind.
 pub fn changes_disk(call: &Call) -> bool {
     !matches!(call.kind, CallKind::Read | CallKind::ReadCopy | CallKind::List)
 }

@@ -1,5 +1,5 @@
-//! A crash at every call while a store that fills its disk is emptied: nothing is lost, and what the crash
-//! leaves can be emptied on the same disk.
+//! Crashes at every disk call while a store on a full disk is being emptied. Nothing may be lost,
+//! and it must still be possible to empty the recovered store on the same disk.
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
@@ -11,12 +11,12 @@ use crate::common::observe;
 use crate::common::run::reopen;
 use crate::common::workloads::{Script, key, value};
 
-/// Bytes of the disk.
+/// Capacity of the simulated disk in bytes.
 const CAPACITY: u64 = 80 << 10;
-/// Bytes of a value. Shorter values take more disk calls to fill the disk, and the test's time grows with
-/// the square of the calls.
+/// Length of each value in bytes. Shorter values would need more disk calls to fill the disk, and
+/// the test's running time is quadratic in the number of calls.
 const LENGTH: usize = 2200;
-/// One of this many crash images is emptied. All of them would take many minutes.
+/// One in this many crash images is emptied, because emptying all of them would take many minutes.
 const SPREAD: u128 = 8;
 
 fn small_disk() -> SimDisk {
@@ -40,7 +40,7 @@ fn empty(image: &SimDisk) {
     store.compact().expect("compaction makes space");
     store.set(key(0), value("again", LENGTH)).expect("there is space again");
     store.close().unwrap();
-    // The others are to be written to as they are.
+    // Lift the capacity limit, because the remaining checks write to the image without emptying it.
     image.set_capacity(1 << 40);
 }
 
@@ -52,7 +52,7 @@ fn a_full_store_that_is_emptied() {
     assert!(count >= 8, "only {count} keys fit");
     let mut script = Script::new();
     (0..count).for_each(|number| _ = script.set(number, LENGTH));
-    // Every third, and then the others.
+    // Remove the keys in three passes, each taking every third key.
     for start in 0..3 {
         (start..count).step_by(3).for_each(|number| _ = script.remove(number));
     }

@@ -1,6 +1,5 @@
-//! Crashes at every call of the disk while keyspaces are created, written, cleared, exchanged and
-//! dropped, and ranges of keys removed. Afterwards each of these steps has happened as a whole or not at all, and no removed
-//! record comes back.
+//! Crashes at every disk call while keyspaces are created, written, cleared, swapped and dropped,
+//! and while key ranges are removed. Each step must be atomic, and no removed record may reappear.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -11,10 +10,10 @@ use super::every_call::{changes_disk, plans};
 use super::new_disk;
 use crate::common::{Context, STORE, observe, options};
 
-/// The keys with their values, by keyspace. Has no empty keyspaces.
+/// The keys and values of each non-empty keyspace, by keyspace name.
 type Contents = BTreeMap<String, BTreeMap<String, String>>;
 
-/// The entry of [`Contents`] that has the recorded type of the keys.
+/// The pseudo-key under which [`Contents`] stores a keyspace's recorded key type.
 const TYPE: &str = "(type)";
 
 /// The last write is torn at every multiple of this many bytes.
@@ -33,7 +32,7 @@ enum Step {
     RemovePrefix(&'static str),
     Drop(&'static str),
     Swap(&'static str, &'static str),
-    /// Records the type of the keys.
+    /// Records the given key type for a keyspace.
     Type(&'static str, &'static str),
     ForgetType(&'static str),
     Compact,
@@ -89,7 +88,8 @@ const RECORDED_TYPES: &[Step] = &[
     Type("two", "u8"),
 ];
 
-/// Three keys or more are removed through the manifest, fewer with a batch.
+/// A workload of range removals. Ranges of three or more keys are removed through the manifest, and
+/// smaller ones with a batch.
 const REMOVED_RANGES: &[Step] = &[
     Set("two", "a1", 900),
     Set("two", "a2", 900),
@@ -120,8 +120,8 @@ const REMOVED_RANGES: &[Step] = &[
     Set("two", "a1", 10),
 ];
 
-/// Compaction copies the keys of `two` in another order than that of their writes: after the records
-/// of other keyspaces and the tombstones, and into more than one segment.
+/// A workload in which compaction reorders the keys of keyspace `two`. It copies them after the
+/// tombstones and the records of other keyspaces, and spreads them over several segments.
 const SORTED_SURVIVORS: &[Step] = &[
     Set("two", "e", 900),
     Set("two", "c", 10),
@@ -143,7 +143,8 @@ const SORTED_SURVIVORS: &[Step] = &[
     Compact,
 ];
 
-/// Compaction sorts each segment, merges them in several steps, and then removes them.
+/// A workload that triggers defragmentation: compaction sorts each segment, merges them in several
+/// steps, and then removes them.
 const GATHERED: &[Step] = &[
     Grow("a"),
     Grow("b"),
@@ -157,12 +158,13 @@ const GATHERED: &[Step] = &[
     RemovePrefix("03"),
 ];
 
-/// The keys of a field in all collections. Their records fill most of a segment.
+/// Returns the key of the field `name` in every collection. Together, their records fill most of a
+/// segment.
 fn fields(name: &str) -> impl Iterator<Item = String> {
     (0..32).map(move |collection| format!("{collection:02}{name}"))
 }
 
-/// Bytes of the value of a field.
+/// Length of a field's value in bytes.
 const FIELD: usize = 40;
 
 fn value(length: usize) -> String {
@@ -210,7 +212,8 @@ impl Step {
     fn perform(self, store: &KvStore) -> Result<()> {
         let keyspace = |name: &str| {
             let new = if name == "two" { Keyspace::ordered() } else { Keyspace::hashed() };
-            // An exchange of names also exchanges the kinds.
+            // Look up the keyspace's current kind, because swapping two keyspaces also swaps their
+            // kinds.
             let mut all = store.keyspaces().into_iter();
             store.keyspace(name, all.find(|info| info.name == name).map_or(new, |info| info.kind))
         };
@@ -276,7 +279,8 @@ fn open(image: &SimDisk) -> KvStore {
     KvStore::open_with(STORE, options(image, Durability::Always)).unwrap()
 }
 
-/// Opens an image, and checks that later keyspaces do not find old records.
+/// Recovers a crash image and returns its contents, after checking that newly created keyspaces do
+/// not inherit old records.
 fn recover(image: &SimDisk) -> Contents {
     let store = open(image);
     let found = contents(&store);

@@ -1,7 +1,7 @@
-//! A store of the old format is converted when it is opened: crashed at every call of that.
+//! Crashes at every disk call while a store in the legacy KVS1 format is converted on opening.
 //!
-//! Whatever the crash, each of the old files is where it was or where it is put aside, unchanged,
-//! and the next opening finds all that was in them.
+//! After any crash, each legacy file must be unchanged and either in its original location or in
+//! the directory for originals, and the next open must find all of its data.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,8 @@ use super::every_call::EveryCall;
 use crate::common::model::{Contents, History, Step};
 use crate::common::{STORE, options};
 
-/// The old logs, in every spelling; a crash has cut the last one's last line.
+/// Legacy KVS1 logs that use every spelling of the commands. The final line of the last log was
+/// truncated by a crash.
 const LOGS: [(&str, &str); 3] = [
     (
         "1.log",
@@ -40,7 +41,7 @@ const LOGS: [(&str, &str); 3] = [
     ),
 ];
 
-/// The folder of KVS1 logs, which converted stores keep.
+/// Returns the directory of the KVS1 logs, which a converted store retains.
 fn logs() -> PathBuf {
     Path::new(STORE).join("logs")
 }
@@ -53,7 +54,8 @@ fn old_store() -> SimDisk {
     disk
 }
 
-/// The old files are somewhere, all of them and unchanged.
+/// Asserts that every legacy log still exists, unchanged, in exactly one of its two possible
+/// locations.
 fn originals_are_kept(disk: &SimDisk) {
     let files = disk.files();
     for (name, text) in LOGS {
@@ -91,7 +93,8 @@ fn conversion_of_a_store_left_to_the_system() {
     EveryCall::new(&converted(), Durability::Os, old_store).inspect_with(originals_are_kept).run();
 }
 
-/// What is no command at its very beginning is not taken for somebody else's file, and not for ours.
+/// A legacy log that does not start with a valid command must be reported as an error, not mistaken
+/// for an unrelated file or for one in the current format.
 #[test]
 fn a_log_with_a_corrupt_beginning_is_neither_removed_nor_left_out() {
     for corruption in [&b"\0\0\0\0\0\0\0\0"[..], b"z"] {
@@ -111,7 +114,8 @@ fn a_log_with_a_corrupt_beginning_is_neither_removed_nor_left_out() {
     }
 }
 
-/// It was never converted, so it must not take the place of what was.
+/// A legacy log that appears after the conversion was never converted, so it must not replace the
+/// saved original of the same name.
 #[test]
 fn a_log_that_comes_after_the_conversion_overwrites_no_original() {
     let disk = old_store();

@@ -1,7 +1,9 @@
-//! Writes that come in the middle of compaction and checkpoints, before each of their reads and writes.
+//! Tests writes that race with compaction and checkpoints, by injecting them before each disk read
+//! and write that those make.
 //!
-//! A disk that stands between the store and the simulated one lets a writer in just before a call is
-//! done: the one moment at which a copy is made and not yet pointed at, for example.
+//! A wrapper around the simulated disk runs a writer just before a chosen call. This reliably hits
+//! narrow windows, such as when a record has been copied but the index does not point to the copy
+//! yet.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -21,7 +23,8 @@ use crate::common::{Context, KvStore, STORE, folder, observe};
 
 type Meddler = Box<dyn FnOnce() + Send>;
 
-/// Lets a writer in before one of the calls that copy records or write a checkpoint.
+/// A disk wrapper that runs a callback before one of the calls that copy records or write a
+/// checkpoint.
 #[derive(Clone, Default)]
 struct Gate {
     disk: SimDisk,
@@ -35,12 +38,12 @@ impl std::fmt::Debug for Gate {
 }
 
 impl Gate {
-    /// Has `meddler` run before the call after the next `count`.
+    /// Schedules `meddler` to run just before a disk call, after letting `count` calls pass.
     fn let_in(&self, count: usize, meddler: impl FnOnce() + Send + 'static) {
         *self.waiting.lock().unwrap() = Some((count, Box::new(meddler)));
     }
 
-    /// Whether it did not run, and now never will.
+    /// Cancels the scheduled callback, returning `true` if it had not run yet.
     fn close(&self) -> bool {
         self.waiting.lock().unwrap().take().is_some()
     }
@@ -61,7 +64,8 @@ impl Gate {
 struct GatedFile {
     gate: Gate,
     file: Arc<dyn DiskFile>,
-    /// From which offset on nothing that a writer needs is locked while this file is read or written.
+    /// The lowest offset at which I/O on this file holds no lock that a writer needs, so that a
+    /// write can be injected.
     open_from: u64,
 }
 
@@ -108,7 +112,8 @@ impl Disk for Gate {
         let name = path.to_string_lossy();
         let open_from = match () {
             () if name.contains("checkpoint") => 0,
-            // The first bytes are written while the list of segments is held, and so is the manifest.
+            // Skip offset 0, because a segment's header is written while the segment list is
+            // locked, as is the manifest.
             () if name.ends_with(".seg") => 1,
             () => u64::MAX,
         };
@@ -157,7 +162,7 @@ impl Disk for Gate {
 
 const KEYS: usize = 6;
 
-/// A store with something stale in each of its segments.
+/// Creates a store with stale records in every segment.
 fn stale_store(gate: &Gate) -> (KvStore, Contents) {
     let options = Options::tiny().disk(Arc::new(gate.clone()));
     let store = KvStore::open_with(STORE, options).unwrap();
@@ -174,8 +179,8 @@ fn stale_store(gate: &Gate) -> (KvStore, Contents) {
     (store, contents)
 }
 
-/// Does `work` on a store, and runs `meddler` before its call `count`. False if there are fewer
-/// calls.
+/// Runs `work` on a store, injects `write` before its disk call number `count`, and checks the
+/// result. Returns `false` if `work` makes fewer calls.
 fn meddle(count: usize, write: &[(Bytes, Option<Bytes>)], work: fn(&KvStore)) -> bool {
     let gate = Gate::default();
     let (store, mut contents) = stale_store(&gate);
@@ -244,8 +249,8 @@ fn compaction_after_a_checkpoint_with_writes_in_its_middle() {
     });
 }
 
-/// A power cut took writes that the list of segments had counted already, so that the log goes on
-/// with a gap in its versions. The gap must not be taken for a loss later on.
+/// A power failure loses writes that the manifest has already accounted for, so the log continues
+/// with a gap in its versions. A later recovery must not mistake that gap for data loss.
 #[test]
 fn a_log_with_a_gap_in_its_versions_goes_on() {
     let gate = Gate::default();
@@ -264,7 +269,8 @@ fn a_log_with_a_gap_in_its_versions_goes_on() {
             inside.set("lost", [number]).unwrap();
         }
         let disk = watched.disk.clone();
-        // A segment for what is copied was made meanwhile, and noted.
+        // By the next disk call, compaction has created its output segment and recorded it in the
+        // manifest.
         watched.let_in(0, move || {
             *seen.lock().unwrap() = Some(disk.crashed_image(CrashPlan::LoseUnsynced));
         });
@@ -279,7 +285,8 @@ fn a_log_with_a_gap_in_its_versions_goes_on() {
     assert_eq!((store.get("kept").unwrap().is_some(), store.get("lost").unwrap()), (true, None));
     let before = whole.calls();
     store.set("large", &large).unwrap();
-    // A new segment was begun. The old one is not sealed if there is no space to note it.
+    // The large write started a new segment. The old one stays unsealed if there is no space to
+    // record the seal.
     let calls = whole.trace();
     let allocations = calls.iter().filter(|call| call.kind == CallKind::Allocate);
     let mut acknowledged = 0;
@@ -299,7 +306,7 @@ fn a_log_with_a_gap_in_its_versions_goes_on() {
     assert!(acknowledged > 0, "noting that a segment is sealed can wait");
 }
 
-/// Opens what a disk has without a checkpoint, and so reads all of the log.
+/// Recovers a crash image without its checkpoint, which forces the whole log to be read.
 fn reread(disk: &SimDisk, plan: CrashPlan) -> Contents {
     let image = disk.crashed_image(plan);
     let checkpoint = folder().join("checkpoint");
@@ -310,7 +317,7 @@ fn reread(disk: &SimDisk, plan: CrashPlan) -> Contents {
     observe::recover(&image, Durability::Always, &keys, observe::Depth::Brief)
 }
 
-/// Keys whose values take several segments.
+/// A number of keys whose values span several segments.
 const MANY: usize = 16;
 
 fn large_store(gate: &Gate, durability: Durability) -> KvStore {
@@ -325,8 +332,8 @@ fn large_store(gate: &Gate, durability: Durability) -> KvStore {
     store
 }
 
-/// What is overwritten while it is copied is dropped. The new value may not be on the disk yet, and then the old one
-/// is all that a power cut leaves.
+/// Compaction drops a value that is overwritten while it is being copied. It must first sync the
+/// new value, or a power failure could lose both.
 #[test]
 fn a_synced_value_goes_only_after_its_successor_is_synced() {
     let calls = (0..).take_while(|count| {
@@ -350,14 +357,16 @@ fn a_synced_value_goes_only_after_its_successor_is_synced() {
     assert!(calls.count() > 8);
 }
 
-/// A value may get another deadline while it is copied, by a record that refers to where it was.
+/// A value must survive if its deadline is changed during compaction by a record that refers to the
+/// value's old location.
 #[test]
 fn a_value_stays_that_gets_another_deadline_while_it_is_copied() {
     let calls = (0..).take_while(|count| {
         let gate = Gate::default();
         let store = large_store(&gate, Durability::Always);
         let in_a_day = |number| store.expire_in(key(number), Duration::from_secs(86_400));
-        // Half of them refer to their values already.
+        // Give half of the keys a deadline record that refers to their value before the compaction
+        // starts.
         (0..MANY / 2).for_each(|number| assert!(in_a_day(number).unwrap()));
         let inside = store.clone();
         gate.let_in(*count, move || {
@@ -389,8 +398,8 @@ fn a_value_stays_that_gets_another_deadline_while_it_is_copied() {
     assert!(calls.count() > 8);
 }
 
-/// A copy may be made of a record that is removed at that moment. What hides it stays as long as a segment is there that
-/// was born before it, so the copy must not stand in a younger one.
+/// Compaction may copy a record that is being removed concurrently. A tombstone is kept only while
+/// a segment created before it exists, so the copy must not end up in a newer segment.
 #[test]
 fn what_was_removed_while_it_was_copied_stays_hidden() {
     let mut copies = 0;
@@ -417,7 +426,7 @@ fn what_was_removed_while_it_was_copied_stays_hidden() {
     assert!(copies > 0, "something was removed while it was copied");
 }
 
-/// Keeps what a killed process would leave before each of the calls to come.
+/// Saves the disk image that a process kill would leave before each of the following calls.
 fn watch(gate: &Gate, images: Arc<Mutex<Vec<SimDisk>>>) {
     let inside = gate.clone();
     gate.let_in(0, move || {
@@ -426,7 +435,8 @@ fn watch(gate: &Gate, images: Arc<Mutex<Vec<SimDisk>>>) {
     });
 }
 
-/// Looks at each value that was removed and still stands somewhere; says how many there are.
+/// Checks that every removed value still on disk is in a segment no newer than its tombstone, and
+/// returns the number of such values.
 fn check_births(disk: &SimDisk) -> usize {
     let mut sets = Vec::new();
     let mut removes = BTreeMap::new();
@@ -440,7 +450,8 @@ fn check_births(disk: &SimDisk) -> usize {
     })
     .unwrap();
     let born = |segment: SegmentId| {
-        // As `log/segment/header.rs` draws it.
+        // Read the sequence number at which the segment was created, following the layout in
+        // `log/segment/header.rs`.
         let header = disk.contents(&folder().join(format!("{:010}.seg", segment.0)));
         u64::from_le_bytes(header[32..40].try_into().unwrap())
     };

@@ -1,5 +1,5 @@
-//! Copies of a store that are interrupted: they are never taken for a store, and the next copy
-//! replaces them.
+//! Tests that an interrupted backup or restore is never mistaken for a store, and that the next
+//! attempt replaces it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -32,12 +32,12 @@ fn written() -> SimDisk {
     disk
 }
 
-/// Shares the files with the store.
+/// Copies the store by taking a backup, which shares files with the original.
 fn back_up(disk: &SimDisk) -> Result<BackupReport> {
     KvStore::open_with(STORE, options(disk))?.backup(COPY)
 }
 
-/// Copies the bytes.
+/// Copies the store with `restore`, which duplicates the file contents.
 fn restore_store(disk: &SimDisk) -> Result<BackupReport> {
     restore(STORE, COPY, &options(disk), |_| ())
 }
@@ -46,7 +46,7 @@ fn open_copy(disk: &SimDisk, create: Create) -> Result<KvStore> {
     KvStore::open_with(COPY, options(disk).create(create))
 }
 
-/// Every way to use the copy as a store names what it is.
+/// Asserts that every attempt to use the copy as a store fails with `Error::UnfinishedCopy`.
 fn assert_unfinished(disk: &SimDisk) {
     let outcomes = [
         open_copy(disk, Create::Never).map(drop),
@@ -106,7 +106,8 @@ fn an_interrupted_restore_is_no_store_and_is_replaced() {
     interrupt_everywhere(restore_store);
 }
 
-/// Copies were once written directly to `logs`.
+/// Earlier versions wrote copies directly to `logs`, so an interrupted one could leave zero-filled
+/// segments there.
 #[test]
 fn segments_that_were_allocated_and_not_written_are_no_store() {
     for length in [100, 1 << 20] {

@@ -1,4 +1,4 @@
-//! Lets each call of a workload fail in each way it can, once.
+//! Makes each disk call of a workload fail once in every way that it can.
 
 use std::io::ErrorKind;
 
@@ -28,11 +28,11 @@ fn writes() -> Vec<Step> {
     script.end()
 }
 
-/// What a store may hold, according to its answers.
+/// The contents that a store may have, given the results that it has returned.
 struct Allowed {
-    /// Without what is not known to have happened.
+    /// The contents with only the acknowledged writes.
     certain: Contents,
-    /// With it.
+    /// The contents if the write with an unknown outcome also took effect.
     perhaps: Option<Contents>,
 }
 
@@ -46,7 +46,7 @@ impl Allowed {
         );
     }
 
-    /// Now it is known.
+    /// Checks the contents found after reopening, which resolves any unknown outcome.
     fn confirm(&mut self, found: Contents) {
         self.assert(&found, "reopened");
         self.certain = found;
@@ -54,7 +54,7 @@ impl Allowed {
     }
 }
 
-/// The ways in which a call may fail.
+/// Returns the ways in which a disk call of the given kind can fail.
 fn faults(kind: CallKind) -> Vec<Fault> {
     let plain = Fault::Error(ErrorKind::Other);
     match kind {
@@ -77,7 +77,7 @@ fn faults(kind: CallKind) -> Vec<Fault> {
     }
 }
 
-/// A run with one fault.
+/// A run of a workload with one injected disk fault.
 struct Faulty<'a> {
     disk: SimDisk,
     history: &'a History,
@@ -95,10 +95,11 @@ impl Faulty<'_> {
         self.check_afterwards(store);
     }
 
-    /// Does the steps, and looks at everything after each.
+    /// Performs the workload's steps, checking all keys after each one.
     fn steps(&mut self) -> KvStore {
         let mut store = self.open();
-        // Whether the fault fell into the time of the store that is open now.
+        // Tracks whether the fault belongs to the currently open store, as opposed to one that was
+        // open earlier.
         let mut is_own = !self.has_failed();
         for (index, step) in self.history.steps.iter().enumerate() {
             let what = format!("step {index}, {step:?}");
@@ -121,10 +122,10 @@ impl Faulty<'_> {
         self.is_rebooted || self.disk.calls() >= self.call.number
     }
 
-    /// Opens the store; if the fault is in the way, a second time.
+    /// Opens the store, retrying once if the injected fault makes the first attempt fail.
     ///
-    /// A file system whose directory could not be synced has stopped, in its journal: the machine
-    /// is started again, without the names that were dropped.
+    /// A failed directory sync means that the file system's journal has aborted. In that case the
+    /// machine is rebooted, which loses the unsynced directory entries.
     fn open(&mut self) -> KvStore {
         let stopped = self.call.kind == CallKind::SyncDirectory
             && self.fault == Fault::SyncFails(FailedSync::Dropped);
@@ -144,7 +145,7 @@ impl Faulty<'_> {
         store
     }
 
-    /// Everything, with a second chance for the read that fails.
+    /// Reads all keys, retrying once if a read hits the injected fault.
     fn read_twice(&self, store: &KvStore) -> Contents {
         let mut contents = Contents::default();
         for key in &self.keys {
@@ -171,7 +172,8 @@ impl Faulty<'_> {
         }
     }
 
-    /// Reads go on, and return what was acknowledged. One key may be in error, if a read fails.
+    /// Checks that reads still work and return the acknowledged values. At most one may fail
+    /// because of an injected read fault.
     fn check_reads(&self, store: &KvStore, what: &str) {
         let mut errors = 0;
         for key in &self.keys {
@@ -186,7 +188,8 @@ impl Faulty<'_> {
         assert!(errors <= 1, "{what}: one fault, {errors} keys in error");
     }
 
-    /// After a failed sync of the log nothing more is written; after a full disk, all goes on.
+    /// Checks that a failed sync of the log fences the store against further writes, and that a
+    /// full disk does not.
     fn check_fence(&self, store: &KvStore, what: &str) {
         let is_log = self.call.path.extension().is_some_and(|e| e == "seg")
             && self.call.path.starts_with(STORE);
@@ -203,13 +206,13 @@ impl Faulty<'_> {
     }
 
     fn check_afterwards(&mut self, store: KvStore) {
-        // The power is cut now …
+        // First, check recovery from a crash at this point.
         for plan in [CrashPlan::LoseUnsynced, CrashPlan::KeepAll, CrashPlan::KillProcess] {
             let image = self.disk.crashed_image(plan);
             let found = observe::recover(&image, self.durability, &self.keys, Depth::Brief);
             self.allowed.assert(&found, &format!("{plan:?}"));
         }
-        // … or the store is closed.
+        // Then check recovery after closing the store cleanly.
         let _ = store.close();
         drop(self.open());
         let found = observe::recover(&self.disk, self.durability, &self.keys, Depth::Thorough);
@@ -257,7 +260,7 @@ fn each_call_of_writes_fails() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn each_call_of_maintenance_fails() {
     let mut steps = maintenance();
-    // Expiry is the business of other tests; here, time stands still.
+    // Remove expiry and clock changes from the workload, because other tests cover them.
     steps.retain(|step| !matches!(step, Step::Advance(_)));
     for step in &mut steps {
         if let Step::SetExpiring(key, value, _) = step {

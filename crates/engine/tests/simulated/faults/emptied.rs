@@ -1,4 +1,5 @@
-//! A store that fills its disk can be emptied key by key, whatever its segments are like, and filled again.
+//! Tests that a store that has filled its disk can be emptied key by key and then refilled,
+//! regardless of its segment layout.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use aryavarth_testkit::eventually;
 
 use crate::common::{Context, STORE, folder, tiny};
 
-/// A store on a disk of its own.
+/// A test fixture with a store on its own simulated disk.
 struct Bench {
     disk: SimDisk,
     options: Options,
@@ -23,7 +24,7 @@ fn key(number: usize) -> String {
     format!("key {number:06}")
 }
 
-/// The numbers below `count` in a random order.
+/// Returns the numbers in `0..count` in a fixed random order.
 fn shuffled(count: usize) -> Vec<usize> {
     let mut numbers: Vec<usize> = (0..count).collect();
     fastrand::Rng::with_seed(7).shuffle(&mut numbers);
@@ -39,7 +40,8 @@ impl Bench {
         Bench { disk, options, store }
     }
 
-    /// Writes keys from the first on until there is no space; returns how many.
+    /// Writes consecutive keys, starting at 0, until the disk is full. Returns how many were
+    /// written.
     fn fill(&self, length: usize) -> usize {
         for number in 0.. {
             match self.store.set(key(number), vec![b'x'; length]) {
@@ -65,10 +67,12 @@ impl Bench {
         assert!(self.store.is_empty());
     }
 
-    /// Leaves only `free` bytes on the disk.
+    /// Deletes the store's reserve file, fills all but `free` bytes of the disk, and reopens the
+    /// store.
     fn reopen_without_reserve(&mut self, free: usize) {
         self.store.clone().close().unwrap();
-        // The old handle keeps the file open, and would free its space later.
+        // Switch to a fresh disk image, because the old handle keeps the reserve file open and
+        // would free its space later.
         self.disk = self.disk.crashed_image(CrashPlan::KillProcess);
         self.options = self.options.clone().disk(Arc::new(self.disk.clone()));
         self.disk.delete(&folder().join("reserve"));
@@ -96,7 +100,8 @@ fn a_full_store_is_emptied_key_by_key_and_filled_again() {
                 let first = bench.fill(length);
                 assert!(first * (length + 40) > 200_000, "only {first} keys fit");
                 bench.empty(first);
-                // Readers of other tests may keep removed files open for a while.
+                // Retry, because readers in concurrently running tests may keep deleted files open
+                // for a while.
                 let second = (0..20).find_map(|_| {
                     bench.store.compact().unwrap();
                     let second = bench.fill(length);
@@ -128,11 +133,11 @@ fn all_keys_of_a_full_store_are_removed_in_batches() {
     assert!(bench.store.is_empty());
 }
 
-/// Records in each of the large batches.
+/// Number of records in each large batch.
 const BATCH: usize = 150;
 
-/// A full store of batches that are much larger than the reserve, with every other key removed.
-/// Returns how many keys are left.
+/// Fills a store with batches that are much larger than the reserve, and then removes every other
+/// key. Returns the store and the number of remaining keys.
 fn full_of_large_batches() -> (Bench, usize) {
     let bench = Bench::new(400_000, tiny().segment_size(4 << 20));
     let mut count = 0;
@@ -166,8 +171,8 @@ fn a_batch_larger_than_the_reserve_is_compacted() {
     assert!(bench.store.verify(|_| ()).unwrap().is_intact());
 }
 
-/// Compaction cuts the segment in the middle of a batch. What is left of the batch must be found
-/// after a crash.
+/// Compaction truncates the segment in the middle of a batch. The rest of that batch must still be
+/// recovered after a crash.
 #[test]
 fn a_batch_that_is_compacted_in_parts_survives_a_crash_at_any_call() {
     let (bench, left) = full_of_large_batches();
@@ -201,7 +206,8 @@ fn a_batch_that_is_compacted_in_parts_survives_a_crash_at_any_call() {
     assert!(crashes > 10, "{crashes} crashes");
 }
 
-/// The value is larger than all space that is left, so what is stale before it cannot be freed.
+/// The large value exceeds all remaining free space, so compaction cannot move it to reclaim the
+/// stale data before it.
 #[test]
 fn compaction_that_finds_no_space_leaves_no_segment_behind() {
     let mut bench = Bench::new(1 << 20, tiny().segment_size(4 << 20));
@@ -219,7 +225,8 @@ fn compaction_that_finds_no_space_leaves_no_segment_behind() {
     assert_eq!(segments, [segments[0]; 3]);
 }
 
-/// A copy of a store has no reserve at first.
+/// A freshly copied store has no reserve file yet, but it must still be possible to empty it on a
+/// full disk.
 #[test]
 fn a_full_store_without_a_reserve_is_emptied() {
     for segment_size in [4 << 10, 64 << 10, 4 << 20] {
@@ -246,7 +253,8 @@ fn a_store_whose_reserve_was_once_incomplete_is_emptied() {
     bench.empty(count);
 }
 
-/// The old segments stay on the disk while the reader exists, so the removes use all that they may.
+/// An open reader keeps the old segments on disk, so the removes exhaust their share of the
+/// reserve. Compaction must still have room afterwards.
 #[test]
 fn removes_that_a_reader_has_stopped_leave_compaction_its_space() {
     let bench = Bench::new(3 << 20, tiny().segment_size(4 << 20));
@@ -273,7 +281,7 @@ fn a_value_that_compaction_cannot_move_is_removed_when_nothing_else_can_be() {
     (0..4000).for_each(|number| bench.store.set(key(number), [b'x'; 50]).unwrap());
     bench.store.set("large", vec![b'x'; 200_000]).unwrap();
     bench.disk.fill();
-    // Uses the space that was allocated ahead.
+    // Use up the space that the store has preallocated.
     (4000..).find(|number| bench.store.set(key(*number), [b'x'; 50]).is_err());
     let refused = (0..4000).find(|number| bench.store.remove(key(*number)).is_err()).unwrap();
     assert!(bench.store.remove("large").unwrap());
@@ -294,13 +302,14 @@ fn a_batch_of_removes_may_be_larger_than_their_share() {
     assert!(bench.store.is_empty());
 }
 
-/// A remove allocates a little more than it needs.
+/// A remove allocates slightly more of the reserve than it needs, and new keys must not be able to
+/// use the excess.
 #[test]
 fn new_keys_do_not_get_the_space_that_a_remove_has_taken_from_the_reserve() {
     let bench = Bench::new(400_000, tiny().segment_size(4 << 20));
     let count = bench.fill(0);
     bench.disk.fill();
-    // The reserve may have been larger than necessary.
+    // First use up any surplus, because the reserve may have been larger than necessary.
     (0..700).for_each(|number| assert!(bench.store.remove(key(number)).unwrap()));
     for number in 700..750 {
         assert!(bench.store.remove(key(number)).unwrap());
@@ -319,7 +328,7 @@ fn updates_work_on_a_full_disk_but_leave_the_space_for_removes() {
         batch.set(key(number), [b'y'; 100]).set_claim(Claim::Update);
         bench.store.write_unsynced(&batch)
     };
-    // These create garbage of many times their share.
+    // These updates create many times more garbage than their share of the reserve can hold.
     (0..3000).for_each(|number| _ = update(number % 50).unwrap());
     let total = (count..).find(|number| update(*number).is_err()).unwrap();
     assert!((count + 100..count + count / 10).contains(&total), "{count} grew to {total}");
@@ -354,18 +363,19 @@ fn compaction_in_the_background_makes_space_by_itself() {
             Err(error) => panic!("{error}"),
         });
     }
-    // The last segments may still be on their way.
+    // Poll, because the last segments may still be being compacted.
     eventually("the disk has space", || bench.store.space().unwrap().fullness != Fullness::Full);
 }
 
-/// Its files are those of the store. Where compaction cut one, the backup would lose what it holds.
+/// A backup on the same disk shares its files with the store, so it would lose data if compaction
+/// truncated one of them.
 #[test]
 fn a_backup_on_the_same_disk_stays_whole() {
     let bench = Bench::new(400_000, tiny().segment_size(4 << 20));
     (0..100).for_each(|number| bench.store.set(key(number), [b'x'; 1000]).unwrap());
     bench.store.backup("/backup").unwrap();
     let count = bench.fill(1000);
-    // Until the backup is gone, removes free nothing of it.
+    // While the backup exists, removing keys frees none of the space that it shares.
     for number in 0..count / 2 {
         bench.store.remove(key(number)).unwrap();
     }

@@ -1,4 +1,5 @@
-//! A full disk: sets are refused, reads and removes go on, nothing is lost, and all resumes by itself.
+//! Tests a store on a full disk: sets are rejected, reads and removes keep working, no data is
+//! lost, and writes resume automatically once there is space.
 
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
@@ -18,7 +19,7 @@ fn used(disk: &SimDisk) -> u64 {
     disk.files().iter().map(|(_, length)| length).sum()
 }
 
-/// Only a full disk is an excuse.
+/// Returns `None` if the operation failed for lack of disk space, and panics on any other error.
 fn unless_full<T>(outcome: Result<T>) -> Option<T> {
     match outcome {
         Ok(value) => Some(value),
@@ -36,7 +37,8 @@ fn set(store: &KvStore, model: &mut Contents, number: usize, length: usize) -> b
     done
 }
 
-/// Fills a disk of `capacity`, goes on through removes and maintenance, and then gets more space.
+/// Fills a disk of `capacity` bytes, runs removes and maintenance on it, and then enlarges the
+/// disk.
 fn fill(capacity: u64, durability: Durability) {
     let disk = SimDisk::with_seed(1);
     let mut model = Contents::default();
@@ -76,7 +78,7 @@ fn fill(capacity: u64, durability: Durability) {
     let killed = disk.crashed_image(CrashPlan::KillProcess);
     killed.set_capacity(1 << 30);
     assert_eq!(observe::recover(&killed, durability, &keys(), Depth::Brief), model, "killed");
-    // Space comes back, and the store is not reopened.
+    // Writes must resume once space is available, without reopening the store.
     disk.set_capacity(1 << 30);
     for number in 0..20 {
         assert!(set(&store, &mut model, number, 300), "there is space again");
@@ -112,7 +114,8 @@ fn a_disk_full_of_other_things_refuses_a_new_store_and_then_takes_it() {
 
 const MIB: u64 = 1 << 20;
 
-/// Where a record may start is bounded, and a segment that was made for one large value is longer than that.
+/// There is a maximum offset at which a record can start, and a segment created for one huge value
+/// extends beyond it.
 #[test]
 fn a_value_longer_than_any_segment_does_not_stop_what_comes_after_it() {
     let disk = SimDisk::with_seed(1);
@@ -120,7 +123,7 @@ fn a_value_longer_than_any_segment_does_not_stop_what_comes_after_it() {
     store.set("a", "1").unwrap();
     disk.set_capacity(135 * MIB);
     assert!(matches!(store.set("large", vec![7; 140 << 20]), Err(Error::DiskFull { .. })));
-    // Into the segment that was made for the one refused.
+    // This value goes into the segment that was created for the rejected one.
     store.set("large", vec![7; 129 << 20]).unwrap();
     store.set("b", "2").unwrap();
     disk.set_capacity(used(&disk));
@@ -135,7 +138,8 @@ fn a_value_longer_than_any_segment_does_not_stop_what_comes_after_it() {
     assert!(used(&disk) < MIB);
 }
 
-/// The copy of the index is there to save time. It must not take what room is left from those who write.
+/// A checkpoint is only an optimization, so one that does not fit must give the remaining space
+/// back to writers.
 #[test]
 fn a_checkpoint_that_finds_no_room_leaves_what_there_was() {
     let disk = SimDisk::with_seed(1);
@@ -150,7 +154,8 @@ fn a_checkpoint_that_finds_no_room_leaves_what_there_was() {
     assert_eq!(used(&disk), before);
 }
 
-/// A disk may be full when the store is closed. What is not synced yet needs no room.
+/// Closing a store must sync acknowledged writes even on a full disk, because syncing needs no
+/// additional space.
 #[test]
 fn what_was_acknowledged_is_synced_when_the_store_is_closed_on_a_full_disk() {
     for segments in 1..4 {
@@ -170,7 +175,8 @@ fn what_was_acknowledged_is_synced_when_the_store_is_closed_on_a_full_disk() {
     }
 }
 
-/// The segment made ahead of need cannot be removed where there is no room to note that.
+/// On a full disk, a preallocated segment cannot be removed, because there is no room to record the
+/// removal. The store must open anyway.
 #[test]
 fn a_store_that_was_closed_on_a_full_disk_opens_on_it() {
     let disk = SimDisk::with_seed(1);
@@ -188,7 +194,8 @@ fn a_store_that_was_closed_on_a_full_disk_opens_on_it() {
     disk.set_capacity(used(&disk));
     let store = reopen(&disk, Durability::Always).unwrap();
     assert_eq!(store.len(), 8);
-    // What was kept for removes went with the end of the file.
+    // The remove may fail, because the space set aside for removes was released when the file was
+    // truncated.
     assert!(matches!(store.remove(key(1)), Ok(true) | Err(Error::DiskFull { .. })));
     disk.set_capacity(1 << 30);
     (0..40).for_each(|number| store.set(key(number), value("b", 300)).unwrap());
@@ -204,7 +211,8 @@ fn a_copy_that_does_not_fit_leaves_nothing_behind() {
     (0..20).for_each(|number| store.set(key(number), value("v", 3000)).unwrap());
     store.backup("/backup").unwrap();
     store.close().unwrap();
-    // The backup shares its files with the store. Another 60 kB do not fit.
+    // The backup shares its files with the store, but a restored copy needs another 60 kB, which do
+    // not fit.
     disk.set_capacity(100_000);
     let outcome = aryavarth::restore("/backup", "/copy", &options, |_| {});
     let Err(Error::CopyTooLarge { path, needed, free }) = outcome else { panic!("{outcome:?}") };
@@ -213,7 +221,7 @@ fn a_copy_that_does_not_fit_leaves_nothing_behind() {
     assert!(disk.list(std::path::Path::new("/copy")).is_err(), "the directory is gone, too");
     disk.set_capacity(1 << 30);
     aryavarth::restore("/backup", "/copy", &options, |_| {}).unwrap();
-    // A copy without its manifest, as after a crash, is no store.
+    // A copy that lacks its manifest, as after a crash, must not be accepted as a store.
     disk.remove(std::path::Path::new("/copy/segments/manifest")).unwrap();
     let segments = disk.list(std::path::Path::new("/copy/segments")).unwrap();
     assert!(!segments.is_empty());

@@ -1,5 +1,5 @@
-//! Failures that pass, as of a process that has too many files open for a moment: writes go on after them, and what was
-//! acknowledged is kept.
+//! Tests transient failures, such as briefly running out of file descriptors. Writes must resume
+//! afterwards, and acknowledged writes must be kept.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ fn a_file_that_cannot_be_made_for_now_stops_one_write_and_no_other() {
             }
         }
         assert!(failed > 1, "segments are made");
-        // Until nothing fails any more.
+        // Use up the remaining injected faults.
         while disk.open(Path::new("/other"), Access::CreateNew { capacity: 1 }).is_err() {}
         store.close().unwrap();
         let cut = disk.crashed_image(CrashPlan::LoseUnsynced);
@@ -32,7 +32,8 @@ fn a_file_that_cannot_be_made_for_now_stops_one_write_and_no_other() {
     }
 }
 
-/// The sync that fails is that of the file that others write to, and it fails only once.
+/// A repair syncs the segment that other writes also go to. Even a single failure of that sync must
+/// be reported by later syncs.
 #[test]
 fn a_sync_that_fails_during_a_repair_is_not_forgotten() {
     let disk = SimDisk::new();

@@ -1,4 +1,5 @@
-//! Reads that fail: an error on that key, the others fine, never a wrong value.
+//! Tests that a failed disk read produces an error for the affected key only, and never a wrong
+//! value.
 
 use aryavarth::disk::sim::{CrashPlan, Fault, Reads, SimDisk};
 use aryavarth::{Durability, Error};
@@ -12,7 +13,7 @@ fn expected(number: usize) -> Vec<u8> {
     value(&format!("value {number}"), 700)
 }
 
-/// A store of two sealed segments and an open one, each with some of the keys.
+/// Creates a store with two sealed segments and an open one, each holding some of the keys.
 fn store_on(disk: &SimDisk) -> KvStore {
     let store = KvStore::open_with(STORE, options(disk, Durability::Always)).unwrap();
     for number in 0..KEYS {
@@ -57,7 +58,8 @@ fn salvage_and_verify_pass_over_a_bad_sector() {
     assert!(report.corruption.iter().any(Error::is_unreadable), "{:?}", report.corruption);
     let store = KvStore::salvage(STORE, options).unwrap();
     assert!(store.whole().skipped_corruption().iter().any(Error::is_unreadable));
-    // What shares a page with it may be lost, as a device gives back pages.
+    // Records in the same page as the bad sector may be lost too, because the device reads whole
+    // pages.
     let page = (offset + 100) / 4096 * 4096..(offset + 100) / 4096 * 4096 + 4096;
     let mut elsewhere = 0;
     for number in 0..KEYS {
@@ -95,7 +97,7 @@ fn broken_media_under_a_value_are_an_error_of_that_key_alone() {
     }
 }
 
-/// Where bytes stand on the disk.
+/// Returns the file and offset of the first occurrence of `bytes` on the disk.
 fn find(disk: &SimDisk, bytes: &[u8]) -> (std::path::PathBuf, u64) {
     let found = disk.files().into_iter().find_map(|(path, _)| {
         let contents = disk.contents(&path);

@@ -1,4 +1,4 @@
-//! The commands of a script that are about replicated logs.
+//! The golden script commands that operate on replicated logs.
 //!
 //! ```text
 //! replica SHARD | forget SHARD | state SHARD | entries SHARD | vote SHARD TEXT
@@ -20,7 +20,8 @@ fn entry_id(word: &str) -> EntryId {
     EntryId { term: Term(number(term)), index: EntryIndex(number(index)) }
 }
 
-/// Performs a command; `batch` makes a batch of its text.
+/// Executes one replicated-log command and returns its output. `batch` parses the text of a write
+/// batch.
 pub fn perform(store: &KvStore, line: &str, batch: impl Fn(&str) -> WriteBatch) -> Result<String> {
     let words: Vec<&str> = line.splitn(4, ' ').collect();
     let log = store.create_replica(ShardId(number(words[1]) as u16))?;

@@ -1,4 +1,4 @@
-//! The commands of a script.
+//! The interpreter for the engine's golden scripts, which supports these commands:
 //!
 //! ```text
 //! options durability=os segment=8192     how the store is opened from here on
@@ -14,8 +14,8 @@
 //! … and those of replicated.rs
 //! ```
 //!
-//! The store is opened by the first command that needs it. `dump` and `manifest` look at the files as
-//! another process would, also while the store is open.
+//! The store is opened by the first command that needs it. `dump` and `manifest` read the files as
+//! another process would, even while the store is open.
 
 use std::io::ErrorKind;
 use std::ops::ControlFlow;
@@ -31,10 +31,10 @@ use aryavarth::{
 
 use super::{replicated, show};
 
-/// How a script writes the empty value.
+/// The notation for an empty value in a script.
 const EMPTY: &str = "\"\"";
 
-/// A script on its way.
+/// The state of a running golden script.
 pub struct Session {
     disk: SimDisk,
     name: String,
@@ -44,7 +44,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// A new machine.
+    /// Creates a session on an empty simulated disk.
     pub fn new() -> Session {
         Session {
             disk: SimDisk::with_seed(1),
@@ -55,7 +55,7 @@ impl Session {
         }
     }
 
-    /// What a command prints.
+    /// Executes one script command and returns its output or error message.
     pub fn run(&mut self, line: &str) -> String {
         match self.perform(line) {
             Ok(output) if output.is_empty() || output.ends_with('\n') => output,
@@ -124,7 +124,7 @@ impl Session {
         }
     }
 
-    // --- the store ---
+    // --- Opening and closing the store ---
 
     fn set_options(&mut self, settings: &[&str]) -> Result<String> {
         self.close()?;
@@ -161,7 +161,7 @@ impl Session {
         self.store.take().map_or(Ok(()), KvStore::close)
     }
 
-    // --- what goes wrong ---
+    // --- Fault injection ---
 
     fn fail(&mut self, call: &str, fault: &str) -> Result<String> {
         let call = match call {
@@ -180,7 +180,7 @@ impl Session {
         Ok(String::new())
     }
 
-    /// Goes on with the machine as it is after the crash; what was open is gone.
+    /// Simulates a crash and continues on the resulting disk image, discarding the open store.
     fn crash(&mut self, plan: &str) -> Result<String> {
         let plan = match plan.split_once('=') {
             Some(("tear-last", bytes)) => CrashPlan::TearLast(number(bytes) as usize),
@@ -197,7 +197,7 @@ impl Session {
         Ok(format!("{unsynced} unsynced"))
     }
 
-    // --- files ---
+    // --- Inspecting and modifying files ---
 
     fn look_at_files(&mut self, words: &[&str]) -> String {
         match words {
@@ -253,7 +253,7 @@ impl Session {
         out
     }
 
-    // --- writing ---
+    // --- Write commands ---
 
     fn write(&mut self, line: &str, words: &[&str]) -> Result<String> {
         let store = self.store()?;
@@ -317,7 +317,7 @@ impl Session {
         batch
     }
 
-    // --- asking ---
+    // --- Read and maintenance commands ---
 
     fn ask(&mut self, words: &[&str]) -> Result<String> {
         let store = self.store()?;

@@ -1,19 +1,19 @@
-//! How bytes and records are printed.
+//! Formats bytes, records and manifests for the output of golden scripts.
 //!
-//! The manifest is taken apart here by its documented layout and not by the engine's own decoder: a
-//! second opinion.
+//! The manifest is decoded here from its documented layout, as an independent check on the engine's
+//! own decoder.
 
 use std::fmt::Write;
 
 use aryavarth::{BatchPlace, EntryId, LogOperation, LogRecord};
 
-/// Bytes of a record's fixed fields, in order: checksum, unsynced, sequence, value length, key length,
-/// shard, kind, flags, zeros.
+/// The sizes in bytes of a record's fixed fields, in order: checksum, unsynced, sequence, value
+/// length, key length, shard, kind, flags and zero padding.
 const FIELDS: [usize; 9] = [4, 4, 8, 4, 2, 2, 1, 1, 2];
-/// Bytes of keys and values that are printed.
+/// Maximum number of bytes of a key or value that are printed.
 const SHOWN: usize = 40;
 
-/// Text as it is, if it is short and printable.
+/// Formats `bytes` as text if they are short and printable, and otherwise shows only their length.
 pub fn text(bytes: &[u8]) -> String {
     let printable = bytes.iter().all(|byte| (0x20..0x7f).contains(byte));
     if bytes.is_empty() || bytes.len() > SHOWN || !printable {
@@ -22,7 +22,7 @@ pub fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// A record in words and in bytes.
+/// Formats a record as a readable description followed by its raw bytes.
 pub fn record(record: &LogRecord) -> String {
     let place = match record.batch {
         BatchPlace::Single => "",
@@ -77,12 +77,12 @@ fn fields(raw: &[u8]) -> String {
     format!("{out}| {}{more}", hex(shown))
 }
 
-/// Bytes as digits.
+/// Formats bytes as hexadecimal digits.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A manifest in words.
+/// Decodes a manifest into a readable description.
 pub fn manifest(bytes: &[u8]) -> String {
     let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
     let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("4 bytes"));

@@ -1,7 +1,8 @@
-//! Stops the machine at every call of a workload on two replicated logs, and looks what is found.
+//! Crashes a workload on two replicated logs at every disk call and checks the recovered state.
 //!
-//! Both stand in one log, so what is found must be what both were after the same number of steps:
-//! at least as many as were synced, at most as many as were begun.
+//! Both logs are stored in one physical log, so they must be recovered to the same step of the
+//! workload. That step must be no earlier than the last one synced and no later than the last one
+//! started.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -17,7 +18,7 @@ use crate::common::{Context, STORE, is_exhaustive, observe, options};
 
 const SHARDS: [u16; 2] = [1, 2];
 
-/// How far a run came.
+/// The number of steps that a run had synced and started when it crashed.
 #[derive(Clone, Copy, Debug, Default)]
 struct Progress {
     synced: usize,
@@ -110,7 +111,8 @@ fn unless_crashed<T>(disk: &SimDisk, outcome: Result<T, Error>) -> Option<T> {
     }
 }
 
-/// Whether what is found in the store is what both logs were after as many steps as `states` says.
+/// Returns whether the recovered store matches the model `states` of both logs, with no more
+/// entries committed than in `at_most`.
 fn is(store: &KvStore, handles: &Handles, states: &Logs, at_most: &Logs) -> bool {
     let mut expected = vec![Map::new()];
     for shard in SHARDS {
@@ -136,7 +138,8 @@ fn is(store: &KvStore, handles: &Handles, states: &Logs, at_most: &Logs) -> bool
                 return false;
             }
         }
-        // What is known to be committed may lag; what a checkpoint has may be ahead of it.
+        // The recovered commit index may lag, while the values loaded from a checkpoint may be
+        // ahead of it.
         let committed = state.committed.map_or(0, |id| id.index.0 as usize + 1);
         let most = at_most.0.get(&shard).map_or(0, |log| log.committed).min(log.entries.len());
         if committed > most || committed < log.first_kept() {
@@ -190,7 +193,8 @@ fn check(image: &SimDisk, states: &[Logs], progress: Progress) {
                 .collect::<Vec<_>>()
         );
     };
-    // It goes on from there: all that is committed by now is applied, to the same end.
+    // Continue from the recovered state: applying all committed entries must produce the model's
+    // values.
     let mut expected = Map::new();
     for shard in SHARDS {
         let log = states[steps].0.get(&shard).cloned().unwrap_or_default();
@@ -218,7 +222,8 @@ fn check(image: &SimDisk, states: &[Logs], progress: Progress) {
     }
 }
 
-/// Whether more is committed by the later state than by the one that was found: the index may be ahead.
+/// Returns whether `later` has committed more entries than the recovered state, in which case the
+/// index may be ahead of the log.
 fn is_overtaken(found: &Logs, later: &Logs) -> bool {
     let committed = |logs: &Logs| SHARDS.map(|shard| logs.0.get(&shard).map_or(0, |l| l.committed));
     committed(found) != committed(later)

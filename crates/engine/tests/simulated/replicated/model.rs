@@ -1,4 +1,4 @@
-//! What two replicated logs should be after each step of a workload.
+//! A model of the expected state of two replicated logs after each step of a workload.
 
 use std::collections::BTreeMap;
 
@@ -6,36 +6,36 @@ use aryavarth::{EntryId, EntryIndex, Term};
 
 pub type Map = BTreeMap<String, String>;
 
-/// What an entry does: each key with its value, or none where it is removed.
+/// The writes of a log entry: each key with its new value, or `None` for a removal.
 pub type Effects = Vec<(&'static str, Option<String>)>;
 
-/// What is done to a log or to the store.
+/// One workload operation on a shard's log or on the whole store.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// Appends an entry that sets keys, or removes them where there is no value.
+    /// Appends an entry that sets or removes keys.
     Append(u16, Effects),
-    /// Appends an entry with a configuration.
+    /// Appends a configuration entry and commits it.
     Config(u16, &'static str),
-    /// Begins a new term: saves a vote.
+    /// Starts a new term by saving a vote.
     Vote(u16),
-    /// Notes the entries up to so many before the last as committed, and applies them.
+    /// Commits and applies all entries except the given number at the end of the log.
     Commit(u16, u64),
-    /// Takes back so many entries.
+    /// Removes the given number of entries from the end of the log.
     Truncate(u16, u64),
-    /// Lets go of all applied entries but so many.
+    /// Purges the applied entries, keeping the given number of the newest ones.
     Purge(u16, u64),
-    /// Begins again behind the last entry, which leaves the values.
+    /// Resets the log to start after the last committed entry, keeping the applied values.
     Reset(u16),
     Sync,
     Checkpoint,
     Compact,
 }
 
-/// One log.
+/// The expected state of one replicated log.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
     pub term: u64,
-    /// All entries from the first, purged or not, and what they do.
+    /// Every entry and its writes, including entries that have been purged.
     pub entries: Vec<(EntryId, Effects)>,
     pub purged: Option<EntryId>,
     /// How many entries are committed.
@@ -49,7 +49,7 @@ impl Log {
         self.entries.last().map(|(id, _)| *id)
     }
 
-    /// The values after the first `count` entries.
+    /// Returns the keys and values that result from applying the first `count` entries.
     pub fn values(&self, count: usize) -> Map {
         let mut map = Map::new();
         for (key, value) in self.entries[..count].iter().flat_map(|(_, effects)| effects) {
@@ -61,18 +61,18 @@ impl Log {
         map
     }
 
-    /// The newest configuration among the first `count` entries.
+    /// Returns the newest configuration among the first `count` entries.
     pub fn config(&self, count: usize) -> Option<(u64, &'static str)> {
         self.configs.iter().copied().rfind(|(index, _)| *index < count as u64)
     }
 
-    /// Where the kept entries begin.
+    /// Returns the index of the first entry that has not been purged.
     pub fn first_kept(&self) -> usize {
         self.purged.map_or(0, |purged| purged.index.0 as usize + 1)
     }
 }
 
-/// Both logs.
+/// The expected state of all replicated logs, keyed by shard.
 #[derive(Clone, Debug, Default)]
 pub struct Logs(pub BTreeMap<u16, Log>);
 
@@ -124,7 +124,8 @@ fn set(shard: u16, key: &'static str, value: impl Into<String>) -> Step {
     Step::Append(shard, vec![(key, Some(value.into()))])
 }
 
-/// Two shards, everything that can be done, and enough bytes for several segments.
+/// Returns a workload that uses every operation on two shards and writes enough data for several
+/// segments.
 pub fn workload() -> Vec<Step> {
     let long = |letter: &str| letter.repeat(700);
     let mut steps = vec![

@@ -1,4 +1,4 @@
-//! The examples of the guide, `docs/library.md`, and those in `examples`.
+//! Tests the code examples in the library guide, `docs/library.md`, and in `examples`.
 
 #![allow(clippy::print_stdout, reason = "the examples print")]
 
@@ -17,7 +17,7 @@ fn the_example_with_serde_runs() {
     serde_example::main().unwrap();
 }
 
-/// Each example of the guide is also in this file, except for white space.
+/// Checks that every example in the guide also appears in this file, ignoring whitespace.
 #[test]
 fn all_examples_of_the_guide_are_tested() {
     let dense = |text: &str| text.split_whitespace().collect::<String>();
@@ -135,7 +135,7 @@ fn typed_keyspaces() -> Result<()> {
     assert!(users.contains("mary")?);
     let removed = store.transaction(|tx| users.remove_in(tx, "mary").and(users.get_in(tx, "mary")));
     assert_eq!((removed?, users.get_at(&before, "mary")?), (None, john));
-    // Entries of other types.
+    // Entries that do not match the keyspace's types must be reported as errors.
     let keyspace = users.untyped();
     keyspace.set("ann".to_key(), "too long")?;
     assert!(matches!(users.get("ann"), Err(Error::WrongType { .. })));
@@ -147,7 +147,7 @@ fn typed_keyspaces() -> Result<()> {
     Ok(())
 }
 
-/// A number from stored bytes; 0 if there are none.
+/// Decodes a stored big-endian number, treating a missing value as 0.
 fn number(value: Option<impl AsRef<[u8]>>) -> u64 {
     let bytes = value.map(|value| value.as_ref().try_into().unwrap());
     bytes.map_or(0, u64::from_be_bytes)

@@ -1,4 +1,4 @@
-//! Crashes and corruption of segments with a dictionary.
+//! Tests crashes and corruption in segments that have a compression dictionary.
 
 use aryavarth::disk::sim::{CallKind, CrashPlan, SimDisk};
 use aryavarth::{
@@ -18,7 +18,8 @@ fn scrub(store: &KvStore) -> Vec<CorruptContent> {
     found
 }
 
-/// A closed store with one segment and a checkpoint. Each copy of its dictionary has one page.
+/// Creates a closed store with a checkpoint and one segment, in which each copy of the dictionary
+/// occupies one page.
 fn closed() -> SimDisk {
     let disk = SimDisk::new();
     let store = compressed(&disk);
@@ -97,7 +98,8 @@ fn without_a_dictionary_values_are_errors_and_are_kept() {
     store.compact().unwrap();
     assert!(segments(&disk).contains(path));
     assert!(matches!(store.get(key(9)), Err(Error::Corrupt { .. })));
-    // A node gets these keys from another one.
+    // The scrub must report each affected key, so that a cluster node can fetch it from another
+    // replica.
     let found = scrub(&store);
     assert_eq!(found.len() as u64, KEYS - 9);
     assert!(found.iter().all(|content| matches!(content, CorruptContent::Key(_))));

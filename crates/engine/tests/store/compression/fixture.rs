@@ -1,5 +1,5 @@
-//! `fixtures/dictionary` is a store with compressed values and a trained dictionary. It must open with every later
-//! release of zstd.
+//! Tests that `fixtures/dictionary`, a store with compressed values and a trained dictionary, stays
+//! readable with every later version of zstd.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ fn a_stored_dictionary_decompresses_its_values() {
     assert!(store.verify(|_| {}).unwrap().is_intact());
 }
 
-/// How the files were made. They are not to be made again once this format is released.
+/// Generates the fixture files. Do not run this again once the format has been released.
 #[test]
 #[ignore = "writes into the source tree"]
 fn make_dictionary_fixture() {

@@ -1,4 +1,4 @@
-//! Performs operations on a store and on the reference, and compares.
+//! Applies each operation to both the store and the reference model, and compares the results.
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
@@ -19,35 +19,36 @@ use super::operation::{
 use super::reference::Reference;
 use super::snapshots::Snapshots;
 
-/// How the store of a run is opened.
+/// The options with which a test run opens its store.
 #[derive(Clone, Copy, Debug)]
 pub struct Setup {
     pub durability: Durability,
     pub maintenance: Maintenance,
     pub reads: Reads,
     pub segment_size: u64,
-    /// If it is limited, all pages are evicted before each operation.
+    /// The memory budget in bytes. If it is limited, the page cache is emptied before each
+    /// operation.
     pub memory_budget: u64,
     pub compression: Compression,
-    /// Whether the hashes of keys collide.
+    /// Whether to force hash collisions between keys.
     pub collides: bool,
 }
 
-/// What the store runs on.
+/// The disk that the store runs on, either simulated or a real temporary directory.
 pub enum Machine {
     Simulated(SimDisk),
     Real(tempfile::TempDir),
 }
 
 impl Machine {
-    /// A simulated machine.
+    /// Creates a machine with an empty simulated disk.
     pub fn simulated(reads: Reads) -> Machine {
         let disk = SimDisk::with_seed(7);
         disk.set_reads(reads);
         Machine::Simulated(disk)
     }
 
-    /// A directory of this one.
+    /// Creates a temporary directory on the real file system.
     pub fn real() -> Machine {
         Machine::Real(tempfile::tempdir().expect("there is room for temporary files"))
     }
@@ -67,7 +68,7 @@ impl Machine {
     }
 }
 
-/// A store, the reference, and what they run on.
+/// The store under test, together with its reference model and its disk.
 pub struct Harness {
     machine: Machine,
     setup: Setup,
@@ -89,7 +90,7 @@ impl Harness {
         Harness { machine, setup, store, reference, snapshots, directories: 1, now }
     }
 
-    /// Performs an operation and compares.
+    /// Applies an operation to the store and the model, and asserts that they agree.
     pub fn perform(&mut self, operation: &Operation) {
         self.now = self.store.now();
         if let Machine::Simulated(disk) = &self.machine
@@ -186,7 +187,7 @@ impl Harness {
 
     // --- keyspaces ---
 
-    /// The keyspace in use.
+    /// Returns the currently selected keyspace.
     fn keyspace(&self) -> Keyspace {
         keyspace(&self.store, self.reference.current())
     }
@@ -201,7 +202,8 @@ impl Harness {
         let live = live.iter().filter(|entry| entry.key.starts_with(prefix.as_bytes())).count();
         let removed = removed.unwrap();
         assert!((live as u64..=self.reference.most_keys()).contains(&removed), "{removed}, {live}");
-        // A few keys are removed one by one.
+        // Ask the store for its newest version, because a small range is removed key by key, which
+        // uses up versions.
         let newest = self.store.write(&WriteBatch::new()).unwrap();
         self.reference.remove_prefix(prefix, newest, self.now);
         self.compare();
@@ -209,7 +211,8 @@ impl Harness {
 
     fn drop_keyspace(&mut self, number: usize) {
         let name = KEYSPACES[number];
-        // After an exchange, the name may belong to the keyspace that was the default one.
+        // After a swap, the name may refer to the original default keyspace, which cannot be
+        // dropped.
         match self.store.drop_keyspace(name) {
             Err(Error::DefaultKeyspace) => keyspace(&self.store, number).clear().unwrap(),
             dropped => _ = dropped.unwrap(),
@@ -220,7 +223,7 @@ impl Harness {
 
     fn exchange_with(&mut self, other: usize) {
         let current = self.reference.current();
-        // Creates both.
+        // Open both keyspaces to make sure that they exist.
         drop((keyspace(&self.store, current), keyspace(&self.store, other)));
         assert!(self.store.swap_keyspaces(KEYSPACES[current], KEYSPACES[other]).unwrap());
         self.reference.exchange(current, other);
@@ -238,7 +241,8 @@ impl Harness {
         }
     }
 
-    /// The real clock does not stand still: there, what does not expire at once does so in an hour.
+    /// Returns the TTL to use for `millis`. The real clock cannot be stopped, so on the real disk
+    /// any nonzero TTL becomes one hour.
     fn whole(&self, millis: u64) -> u64 {
         match self.machine {
             Machine::Simulated(_) => millis,
@@ -249,7 +253,8 @@ impl Harness {
     fn set_with(&mut self, key: Key, value: Value, condition: Condition, expiry: Expiry) {
         let options = SetOptions::new();
         let (options, expires_at) = match (expiry, &self.machine) {
-            // Through the duration where the clock stands still, so that the sum is known.
+            // Use a relative TTL only on the simulated clock, where the resulting deadline is
+            // predictable.
             (Expiry::AfterMillis(millis), Machine::Simulated(_)) => {
                 (options.expire_in(Duration::from_millis(millis)), self.expires_at(expiry))
             }
@@ -359,17 +364,19 @@ impl Harness {
         self.compare_all();
     }
 
-    /// The process dies: what it had written stays.
+    /// Simulates killing the process, which preserves everything that it has written.
     fn kill(&mut self) {
         if let Machine::Simulated(disk) = &self.machine {
             let image = disk.crashed_image(CrashPlan::KillProcess);
             return self.continue_on(image);
         }
         if self.setup.maintenance == Maintenance::Background {
-            // Its threads go on, so a copy of its files would be of no single moment.
+            // Reopen instead, because the background threads keep running and a copy of the files
+            // would not be consistent.
             return self.reopen();
         }
-        // What a killed process leaves is what others see of its files.
+        // Copying the files of the open store yields the same state that a killed process would
+        // leave.
         self.snapshots.drop_all();
         let from = self.store.directory().to_owned();
         let to = self.new_directory();
@@ -378,7 +385,7 @@ impl Harness {
         self.compare_all();
     }
 
-    /// The power is cut: what was synced stays.
+    /// Simulates a power failure, which preserves only the synced writes.
     fn power_cut(&mut self) {
         if self.setup.durability != Durability::Always {
             self.store.sync().unwrap();
@@ -395,7 +402,8 @@ impl Harness {
         let directory = self.store.directory().to_owned();
         self.machine = Machine::Simulated(image);
         self.store = open(&self.machine, self.setup, &directory);
-        // Time may have been pledged ahead.
+        // Read the store's clock again, because it may restart ahead of the wall clock after a
+        // crash.
         self.now = self.store.now();
         self.compare_all();
     }
@@ -413,7 +421,7 @@ impl Harness {
         let keyspace = keyspace(&backup, self.reference.current());
         assert_eq!(contents(&keyspace), self.reference.live(self.now));
         drop(keyspace);
-        // Neither is part of the other.
+        // Modifying the backup must not affect the original store.
         backup.set("only in the backup", "1").unwrap();
         backup.compact().unwrap();
         backup.close().unwrap();
@@ -437,14 +445,15 @@ impl Harness {
         if self.keyspace().kind() == Keyspace::ordered() {
             self.compare_order(&live);
         }
-        // Counting verifies all blind writes, which later operations should meet.
+        // Skip counting under a memory budget, because it would verify all blind writes before
+        // later operations encounter them.
         if self.setup.memory_budget == u64::MAX {
             self.compare_counts();
         }
     }
 
     fn compare_counts(&self) {
-        // Counts the keys of all keyspaces, so that the stale bytes are exact.
+        // Listing the keyspaces counts their keys, which makes the number of stale bytes exact.
         self.store.keyspaces();
         let keys = self.reference.live(self.now).len() as u64..=self.reference.most_keys();
         assert!(
@@ -466,9 +475,10 @@ impl Harness {
         }
     }
 
-    /// Reads the log, and adds up the records of `entries` and the dictionaries.
+    /// Returns the total size in the log of the records of `entries` and of the compression
+    /// dictionaries.
     fn stored_bytes<'e>(&self, entries: impl Iterator<Item = &'e Entry>) -> u64 {
-        // A copy, as the open store holds the lock.
+        // Read from a copy, because the open store holds the lock.
         let mut directory = self.store.directory().to_owned();
         let copy = match &self.machine {
             Machine::Simulated(disk) => {
@@ -494,12 +504,12 @@ impl Harness {
         dictionaries + entries.map(|entry| lengths[&entry.version]).sum::<u64>()
     }
 
-    /// Whether a segment has compressed values.
+    /// Returns whether any segment contains compressed values.
     pub fn has_compressed(&self) -> bool {
         self.store.stats().compressed_bytes > 0
     }
 
-    /// Compares what only ordered keyspaces can do.
+    /// Checks the range and rank operations that only ordered keyspaces support.
     fn compare_order(&self, live: &[Entry]) {
         let keyspace = self.keyspace();
         let all = || keyspace.range(..).map(Result::unwrap);
@@ -554,7 +564,7 @@ fn keyspace(store: &KvStore, number: usize) -> Keyspace {
     let name = KEYSPACES[number];
     let new = if name == "two" { Keyspace::ordered() } else { Keyspace::hashed() };
     match store.keyspace(name, new) {
-        // An exchange of names also exchanges the kinds.
+        // Retry with the actual kind, because swapping two keyspaces also swaps their kinds.
         Err(Error::KeyspaceKind { actual, .. }) => store.keyspace(name, actual).unwrap(),
         opened => opened.unwrap(),
     }

@@ -1,19 +1,19 @@
-//! What may be done to a store, and how likely each is.
+//! The operations that the model test performs on a store, and their relative frequencies.
 
 use proptest::prelude::*;
 
-/// The names of the keyspaces. The first is the default one. The last one is ordered when it is
-/// created.
+/// The names of the keyspaces under test. The first is the default keyspace, and the last is
+/// created as an ordered one.
 pub const KEYSPACES: [&str; 3] = ["default", "one", "two"];
 
-/// Prefixes of keys.
+/// The prefixes used for range removals, which match all keys, the even keys or the odd keys.
 pub const PREFIXES: [&str; 3] = ["", "even/", "odd/"];
 
-/// A key or value by its number and size, so that failures print in a line.
+/// A key, represented by a small number so that failing cases print compactly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Key(u8);
 
-/// Some bytes.
+/// A value, represented as `length` repetitions of the byte `fill`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Value {
     fill: u8,
@@ -21,7 +21,7 @@ pub struct Value {
 }
 
 impl Key {
-    /// The bytes. Key 0 is as long as a key may be, and key 11 is empty.
+    /// Returns the bytes of the key. Key 0 has the maximum length, and key 11 is empty.
     pub fn bytes(self) -> Vec<u8> {
         match self.0 {
             0 => vec![0xff; 64 << 10],
@@ -34,7 +34,7 @@ impl Key {
 }
 
 impl Value {
-    /// The bytes.
+    /// Returns the bytes of the value.
     pub fn bytes(self) -> Vec<u8> {
         vec![self.fill; self.length]
     }
@@ -49,7 +49,7 @@ pub enum Expiry {
     InTheFarFuture,
 }
 
-/// When a value is set.
+/// The condition under which a set takes effect.
 #[derive(Clone, Copy, Debug)]
 pub enum Condition {
     Always,
@@ -57,7 +57,7 @@ pub enum Condition {
     IfPresent,
 }
 
-/// What a swap expects.
+/// The state that a compare-and-swap expects the key to have.
 #[derive(Clone, Copy, Debug)]
 pub enum Guess {
     Absent,
@@ -72,11 +72,11 @@ pub enum Guess {
 pub enum Part {
     Set(Key, Value, Expiry),
     Remove(Key),
-    /// The parts that follow belong to this keyspace.
+    /// Directs the following operations of the batch to this keyspace.
     InKeyspace(usize),
 }
 
-/// One step of a run.
+/// One randomly generated step of the model test.
 #[derive(Clone, Debug)]
 pub enum Operation {
     Set(Key, Value),
@@ -99,19 +99,19 @@ pub enum Operation {
     Sync,
     Verify,
     Wait(u64),
-    /// The operations that follow use this keyspace.
+    /// Selects the keyspace for the following operations.
     UseKeyspace(usize),
-    /// Removes all keys of the keyspace in use.
+    /// Removes all keys from the selected keyspace.
     Clear,
-    /// Removes the keys with a prefix: by their number, all, the even or the odd ones.
+    /// Removes all keys that start with the prefix at this index of `PREFIXES`.
     RemovePrefix(usize),
     /// Drops a keyspace and creates it again.
     Drop(usize),
-    /// Exchanges the keyspace in use with another one.
+    /// Swaps the selected keyspace with another one.
     ExchangeWith(usize),
     Reopen,
     Kill,
-    /// Only for the simulated disk: all that is not synced is lost.
+    /// Loses all unsynced writes. This is only possible on the simulated disk.
     PowerCut,
 }
 
@@ -162,7 +162,7 @@ fn parts() -> impl Strategy<Value = Vec<Part>> {
     prop::collection::vec(part, 0..6)
 }
 
-/// Any of them.
+/// Returns a strategy that generates any operation.
 pub fn operation() -> impl Strategy<Value = Operation> {
     prop_oneof![
         30 => (key(), value()).prop_map(|(key, value)| Operation::Set(key, value)),
@@ -198,7 +198,8 @@ pub fn operation() -> impl Strategy<Value = Operation> {
     ]
 }
 
-/// Those after which the reference still knows the live records, with values that are worth compressing.
+/// Returns a strategy for the operations after which the model can still predict the live records
+/// exactly. Most values are long enough to be compressed.
 pub fn countable_operation() -> impl Strategy<Value = Operation> {
     let long = (any::<u8>(), 300..1000usize).prop_map(|(fill, length)| Value { fill, length });
     let value = prop_oneof![4 => long, 1 => value()];

@@ -1,4 +1,4 @@
-//! The map that the store must agree with.
+//! The in-memory reference model that the store must agree with.
 
 use std::collections::BTreeMap;
 
@@ -6,27 +6,27 @@ use aryavarth::{Entry, Sequence, UnixMillis, ValueTag};
 
 use super::operation::KEYSPACES;
 
-/// What a store has to answer.
+/// An in-memory model of a store, which provides the expected result of each operation.
 #[derive(Clone, Debug, Default)]
 pub struct Reference {
-    /// Of each keyspace every key with its newest value, expired or not.
+    /// The newest entry for every key in each keyspace, including expired entries.
     keyspaces: [BTreeMap<Vec<u8>, Entry>; KEYSPACES.len()],
-    /// The keyspace that the methods use.
+    /// The index of the selected keyspace, on which the methods operate.
     current: usize,
     /// The version of the newest write.
     newest: u64,
-    /// Whether the store may count records as live that are not: since a write with an expiry, or
-    /// since a keyspace was cleared.
+    /// Whether the store may be counting dead records as live, which is possible after a write with
+    /// an expiry or after clearing a keyspace.
     is_size_unknown: bool,
 }
 
 impl Reference {
-    /// The number of the keyspace in use.
+    /// Returns the index of the selected keyspace.
     pub fn current(&self) -> usize {
         self.current
     }
 
-    /// Uses another keyspace from now on.
+    /// Selects the keyspace for the following operations.
     pub fn select(&mut self, keyspace: usize) {
         self.current = keyspace;
     }
@@ -37,17 +37,18 @@ impl Reference {
         self.keyspaces[keyspace].clear();
     }
 
-    /// Removes the keys with a prefix. `newest` is the version of the newest write afterwards.
+    /// Removes the keys that start with `prefix`. `newest` is the store's latest version after the
+    /// removal.
     pub fn remove_prefix(&mut self, prefix: &str, newest: Sequence, now: UnixMillis) {
         self.is_size_unknown = true;
         self.newest = newest.0;
-        // The store may still count those that have expired.
+        // Keep expired entries, because the store may still count them.
         let is_removed =
             |entry: &Entry| entry.key.starts_with(prefix.as_bytes()) && is_live(entry, now);
         self.keyspaces[self.current].retain(|_, entry| !is_removed(entry));
     }
 
-    /// Exchanges the keys of two keyspaces.
+    /// Swaps the contents of two keyspaces.
     pub fn exchange(&mut self, one: usize, other: usize) {
         self.keyspaces.swap(one, other);
     }
@@ -56,12 +57,12 @@ impl Reference {
         &self.keyspaces[self.current]
     }
 
-    /// The version of the newest write.
+    /// Returns the version of the newest write.
     pub fn newest(&self) -> Sequence {
         Sequence(self.newest)
     }
 
-    /// Sets a key; returns the version.
+    /// Sets a key and returns the version of the write.
     pub fn set(
         &mut self,
         key: Vec<u8>,
@@ -76,36 +77,37 @@ impl Reference {
         version
     }
 
-    /// Removes a key, whether or not it is there; returns the version of the removal.
+    /// Removes a key, whether or not it exists, and returns the version of the removal.
     pub fn remove(&mut self, key: &[u8]) -> Sequence {
         self.newest += 1;
         self.keyspaces[self.current].remove(key);
         self.newest()
     }
 
-    /// The entry of a key at a moment.
+    /// Returns the entry for `key`, unless it has expired by `now`.
     pub fn get(&self, key: &[u8], now: UnixMillis) -> Option<&Entry> {
         self.entries().get(key).filter(|entry| is_live(entry, now))
     }
 
-    /// All entries of a moment, by key.
+    /// Returns all entries that are live at `now`, sorted by key.
     pub fn live(&self, now: UnixMillis) -> Vec<Entry> {
         self.entries().values().filter(|entry| is_live(entry, now)).cloned().collect()
     }
 
-    /// All entries of a moment, in order of writing.
+    /// Returns all entries that are live at `now`, in the order in which they were written.
     pub fn by_version(&self, now: UnixMillis) -> Vec<Entry> {
         let mut entries = self.live(now);
         entries.sort_by_key(|entry| entry.version);
         entries
     }
 
-    /// The number of keys, those that have expired included.
+    /// Returns the number of keys, including expired ones.
     pub fn most_keys(&self) -> u64 {
         self.entries().len() as u64
     }
 
-    /// The entries of all keyspaces, if the store must count exactly their records as live.
+    /// Returns the entries of all keyspaces if the store's live-byte count must match them exactly,
+    /// and `None` otherwise.
     pub fn counted_entries(&self) -> Option<impl Iterator<Item = &Entry>> {
         (!self.is_size_unknown).then(|| self.keyspaces.iter().flat_map(BTreeMap::values))
     }

@@ -1,14 +1,15 @@
-//! Snapshots that are taken during a run. Whatever happens to the store, they must not change.
+//! Checks that the snapshots taken during a model test never change, whatever happens to the store
+//! afterwards.
 
 use aryavarth::{Error, Keyspace, KvStore, Snapshot, UnixMillis};
 
 use super::operation::KEYSPACES;
 use super::reference::Reference;
 
-/// Snapshots that exist at the same time.
+/// Maximum number of snapshots kept at the same time.
 const MOST: usize = 3;
 
-/// Snapshots with what they must contain.
+/// The open snapshots, each with its expected contents.
 #[derive(Default)]
 pub struct Snapshots(Vec<Taken>);
 
@@ -20,7 +21,7 @@ struct Taken {
 }
 
 impl Snapshots {
-    /// Takes one more. Drops the oldest ones if there are too many.
+    /// Takes a new snapshot, dropping an earlier one if there are too many.
     pub fn take(
         &mut self,
         store: &KvStore,
@@ -31,17 +32,17 @@ impl Snapshots {
         let snapshot = store.snapshot().unwrap();
         self.0.push(Taken { snapshot, keyspaces, reference: reference.clone(), now });
         if self.0.len() > MOST {
-            // The one in the middle, so that the others are of distant moments.
+            // Drop a snapshot from the middle, so that the remaining ones span a long period.
             self.0.remove(MOST / 2);
         }
     }
 
-    /// Compares all of them.
+    /// Asserts that every snapshot still has its expected contents.
     pub fn compare(&self) {
         self.0.iter().for_each(Taken::compare);
     }
 
-    /// Drops all of them after the store was closed.
+    /// Asserts that every snapshot reports that the store is closed, and drops them.
     pub fn end(&mut self) {
         for Taken { snapshot, keyspaces: [first, ..], .. } in self.0.drain(..) {
             assert!(matches!(snapshot.get(&first, "even/2"), Err(Error::Closed)));
@@ -49,7 +50,7 @@ impl Snapshots {
         }
     }
 
-    /// Drops all of them.
+    /// Drops all snapshots.
     pub fn drop_all(&mut self) {
         self.0.clear();
     }

@@ -1,4 +1,4 @@
-//! Ranges of ordered keyspaces.
+//! Tests range scans over ordered keyspaces.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -16,7 +16,8 @@ fn number_of(key: &[u8]) -> usize {
     std::str::from_utf8(key).unwrap().parse().unwrap()
 }
 
-/// The numbers of all keys in order, read from one end on. `None` for each corrupt entry.
+/// Scans the keyspace starting at `end` and returns the key numbers in ascending order, with `None`
+/// for each corrupt entry.
 fn read_all(events: &Keyspace, end: RangeEnd, check: impl Fn(usize, &[u8])) -> Vec<Option<usize>> {
     let mut range = events.range(..);
     let mut seen = Vec::new();
@@ -43,7 +44,8 @@ fn read_all(events: &Keyspace, end: RangeEnd, check: impl Fn(usize, &[u8])) -> V
     seen
 }
 
-/// The segment of a store on the real disk that contains `text`, and the offset of `text`.
+/// Opens the segment file on the real disk that contains `text`, and returns it with the offset of
+/// `text`.
 #[allow(clippy::disallowed_methods, reason = "the tests change the file without the store")]
 fn find_in_segments(directory: &Path, text: &[u8]) -> (File, u64) {
     let place = |path: &Path| {
@@ -99,7 +101,8 @@ fn a_range_is_read_without_copies_of_its_entries() {
             assert_eq!(entry.value, [7; 20]);
             seen.push(number_of(entry.key));
             if seen.len() == 1000 {
-                // Moves the records that were not read yet.
+                // Compact in the middle of the scan, which moves the records that have not been
+                // read yet.
                 store.compact().unwrap();
             }
         }
@@ -110,11 +113,12 @@ fn a_range_is_read_without_copies_of_its_entries() {
     }
 }
 
-/// Between two stretches, keys are added, replaced and removed, and records are moved.
+/// A range is read in chunks. Between chunks, this test adds, replaces and removes keys, and moves
+/// records by compacting.
 #[test]
 fn both_ends_of_a_range_meet_while_keys_change() {
-    // Keys change never, in each turn, and in half of the turns. Without changes, all stretches are
-    // from the same version of the index.
+    // Change keys on no iteration, on every iteration, or on half of them. Without changes, all
+    // chunks come from the same version of the index.
     let busy_turns: [fn(usize) -> bool; 3] = [|_| false, |_| true, |turn| turn / 50 % 2 == 1];
     for is_busy in busy_turns {
         let directory = tempfile::tempdir().unwrap();
@@ -133,7 +137,7 @@ fn both_ends_of_a_range_meet_while_keys_change() {
             assert!(entry.value.starts_with(entry.key));
             if is_front { &mut front } else { &mut back }.push(number_of(entry.key));
             if is_busy(turn) {
-                // Multiples of 4 always exist.
+                // Keys whose number is a multiple of 4 are never removed.
                 let lasting = turn * 1009 % 1000 * 4;
                 set(lasting, turn);
                 set(lasting + 1, turn);
@@ -149,10 +153,11 @@ fn both_ends_of_a_range_meet_while_keys_change() {
     }
 }
 
-/// The records are read from mappings, which the simulated disk does not have.
+/// This test uses the real disk so that records are read through memory mappings, which the
+/// simulated disk lacks.
 #[test]
 fn a_range_has_records_of_all_kinds() {
-    /// Their values have 12, 600, 80,000 and 5000 bytes.
+    /// The keys to corrupt, whose values are 12, 600, 80,000 and 5000 bytes long.
     const CORRUPT: [usize; 4] = [41, 62, 83, 104];
     let directory = tempfile::tempdir().unwrap();
     let options = Options::tiny().segment_size(256 << 10).durability(Durability::Os);
@@ -170,7 +175,7 @@ fn a_range_has_records_of_all_kinds() {
             if is_short_lived { options.expire_in(Duration::from_millis(1)) } else { options };
         events.set_with(key(at), value(at), options).unwrap();
     }
-    // The newest records of these keys refer to the values in the older ones.
+    // Change some deadlines, which writes new records that refer to the values in the older ones.
     for at in (4..200).step_by(5) {
         assert!(events.expire_in(key(at), Duration::from_secs(86_400)).unwrap());
         assert!(at % 2 == 1 || events.persist(key(at)).unwrap());
@@ -191,7 +196,8 @@ fn a_range_has_records_of_all_kinds() {
     }
 }
 
-/// The missing pages of the mapping read as zeros.
+/// When a mapped file is truncated, its missing pages read as zeros, and the entries in them must
+/// be reported as corrupt.
 #[test]
 fn a_range_over_a_truncated_file_has_the_entries_before_its_end() {
     let directory = tempfile::tempdir().unwrap();
@@ -204,7 +210,8 @@ fn a_range_over_a_truncated_file_has_the_entries_before_its_end() {
     for end in [RangeEnd::Start, RangeEnd::End] {
         let seen = read_all(&events, end, |_, value| assert_eq!(value, [7; 40]));
         assert_eq!(seen.len(), 500);
-        // The store reads 512 bytes at a time, so the last records before the end may be errors.
+        // The store reads 512 bytes at a time, so the last few records before the truncation point
+        // may fail too.
         assert!((0..240).all(|at| seen[at] == Some(at)), "{seen:?}");
         assert!(seen[250..].iter().all(Option::is_none), "{seen:?}");
     }
@@ -236,7 +243,7 @@ fn a_view_lists_the_records_of_a_range() {
     }
 }
 
-/// Money moves between accounts. Each look at all of them must find the same sum.
+/// While money is transferred between accounts, every scan of all accounts must see the same total.
 #[test]
 fn a_stretch_is_read_at_one_moment() {
     const ACCOUNTS: usize = 12;

@@ -1,5 +1,5 @@
-//! Removing ranges and prefixes. In these tests, three keys are enough for the manifest; fewer are
-//! removed with a batch.
+//! Tests the removal of ranges and prefixes. With the options used here, a removal of three or more
+//! keys is recorded in the manifest, and smaller ones use a batch.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +9,7 @@ use aryavarth::{Error, Keyspace, KvStore};
 
 use super::{key, open, ordered};
 
-/// A store with the keys 0 to 999.
+/// Creates a store with the keys 0 to 999 in an ordered keyspace.
 fn numbered(disk: &SimDisk) -> (KvStore, Keyspace) {
     let store = open(disk);
     let events = ordered(&store);
@@ -90,7 +90,8 @@ fn a_transaction_removes_a_range() {
     assert_eq!(events.count(key(10)..key(20)).unwrap(), 1);
 }
 
-/// Writes that are in flight during a removal come before it or after it, in memory as on disk.
+/// Each write in flight during a range removal must be ordered before or after it, in the same way
+/// in memory and on disk.
 #[test]
 fn a_removal_has_one_moment_among_other_writes() {
     let disk = SimDisk::new();
@@ -134,7 +135,8 @@ fn the_manifest_stays_short() {
         assert_eq!(events.remove_prefix(format!("{day}/")).unwrap(), 5);
     }
     assert!(manifest(&disk).len() < 1000, "{}", manifest(&disk).len());
-    // With long keys between the ranges, the list becomes full. Then each key gets a tombstone.
+    // Long prefixes with live keys between them fill up the manifest's list of removed ranges.
+    // After that, each removed key gets a tombstone.
     let prefix = |at: usize| format!("{at}{}", "x".repeat(50_000));
     for at in 1..8 {
         (0..4).for_each(|number| events.set(format!("{}{number}", prefix(at)), "1").unwrap());
@@ -149,7 +151,7 @@ fn the_manifest_stays_short() {
     assert_eq!(keys(&events), expected);
     let reopened = open(&disk.crashed_image(CrashPlan::LoseUnsynced));
     assert_eq!(keys(&ordered(&reopened)), expected);
-    // The list is forgotten with the records.
+    // A removed range is dropped from the manifest once compaction has discarded its records.
     for round in 0..3 {
         expected.iter().for_each(|key| events.set(key, [round; 10]).unwrap());
         store.compact().unwrap();

@@ -1,4 +1,5 @@
-//! A run reads one state, also if writes are in flight when it begins, and it is repeated later.
+//! Tests that a transaction attempt reads a consistent state, even if writes are in flight when it
+//! starts and it is later retried.
 
 use std::sync::mpsc;
 
@@ -15,7 +16,7 @@ fn a_run_does_not_see_half_of_a_batch_that_was_in_flight() -> Result<()> {
     for remove_both in removals {
         let directory = tempfile::tempdir().unwrap();
         let store = KvStore::open(directory.path())?;
-        // Stops the commit thread, so that the second batch stays in flight.
+        // Block the commit thread in a callback, so that the second batch stays in flight.
         let (stop, stopped) = mpsc::channel();
         let (resume, resumed) = mpsc::channel();
         store.submit(WriteBatch::new().set("other", ""), move |_| {

@@ -1,4 +1,4 @@
-//! Ranges in transactions: what they return, what they conflict with, and what they cost.
+//! Tests the results, conflicts and cost of range scans inside transactions.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use super::on_other_thread;
 
 #[test]
 fn a_range_conflicts_only_as_far_as_it_was_read() {
-    // Steps from the start and from the end of b..=h, and the keys whose writes conflict.
+    // Each case gives the number of entries read from the start and from the end of `b..=h`, and
+    // the keys on which a concurrent write must conflict.
     let cases = [
         (0, 0, ""),
         (1, 0, "bc"),
@@ -54,7 +55,8 @@ fn iterators_between_writes_agree_with_copies_of_a_map() {
     let keys = store.keyspace("keys", Keyspace::ordered()).unwrap();
     let mut model = BTreeMap::new();
     let mut random = fastrand::Rng::with_seed(1);
-    // Includes the empty key, and keys without another one between them.
+    // The generated keys include the empty key, and adjacent pairs with no possible key between
+    // them.
     let any_key = |random: &mut fastrand::Rng| -> Vec<u8> {
         (0..random.u8(..4)).map(|_| random.u8(..3)).collect()
     };
@@ -97,7 +99,8 @@ fn iterators_between_writes_agree_with_copies_of_a_map() {
     }
 }
 
-/// Takes minutes if a range copies or searches all writes.
+/// This test would take minutes if each range scan copied or searched all of the transaction's
+/// writes.
 #[test]
 fn each_of_many_rows_gets_the_number_after_the_last_one() {
     let store = KvStore::in_memory().unwrap();

@@ -1,4 +1,5 @@
-//! A transaction finishes beside other writers, and refuses writes that bypass it.
+//! Tests that concurrent writers cannot starve a transaction, and that direct writes from inside a
+//! transaction's closure are rejected.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -107,7 +108,8 @@ fn a_long_transaction_finishes_beside_writers_and_loses_no_update() {
             done.unwrap();
             writers.map(|writer| writer.join().unwrap()).iter().sum()
         });
-        // Each writer may have been admitted just before the turn.
+        // Allow one extra attempt per writer, because each may have been admitted just before the
+        // transaction got its exclusive turn.
         assert!(runs <= 4 + 2, "{runs} runs");
         let values = store.iter().filter_map(|entry| number(Some(entry.unwrap().value)));
         assert_eq!(values.sum::<u64>(), KEYS + updates);
@@ -163,7 +165,8 @@ fn a_transaction_that_waits_for_the_writer_in_its_way_ends() {
     let mut runs = 0;
     let endless = store.transaction(|tx| {
         runs += 1;
-        // Clearing appends nothing, and is a conflict, too.
+        // Clearing the keyspace must cause a conflict too, even though it appends nothing to the
+        // log.
         let is_there = tx.contains(&store, "a")?;
         on_other_thread(|| if is_there { store.clear() } else { store.set("a", "") })?;
         tx.set(&store, "b", "")

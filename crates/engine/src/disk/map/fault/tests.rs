@@ -1,5 +1,5 @@
-//! What the handler does in a process that it must not save, each in a process of its own: the test
-//! runs itself again with [`ROLE`] set, and looks at how that child ended.
+//! Tests signals that the handler must not recover from. Each test reruns itself in a child process
+//! with [`ROLE`] set, and checks how the child exits.
 
 #![expect(clippy::undocumented_unsafe_blocks, reason = "children made to die by their signals")]
 
@@ -17,12 +17,12 @@ use super::*;
 use crate::disk::map::Mapping;
 
 const ROLE: &str = "ARYAVARTH_TEST_FAULT_CHILD";
-/// At least the bytes of a page, on any machine.
+/// A size in bytes that is at least one page on any platform.
 const PAGE: usize = 64 << 10;
 const HANDLED: i32 = 42;
 const SURVIVED: i32 = 43;
 
-/// Runs the test `name` of this module again, as a child.
+/// Reruns the test `name` in a child process and returns its exit status.
 fn run_child(name: &str) -> ExitStatus {
     let module = module_path!().split_once("::").unwrap().1;
     let output = Command::new(env::current_exe().unwrap())
@@ -41,7 +41,7 @@ fn empty_file() -> File {
     tempfile::tempfile().unwrap()
 }
 
-/// A mapping like ours that faults when touched, but is not registered.
+/// Creates a mapping that faults on access but is not registered with the handler.
 fn foreign() -> MmapRaw {
     MmapOptions::new().len(PAGE).map_raw(&empty_file()).unwrap()
 }
@@ -50,7 +50,7 @@ fn touch(mapping: &MmapRaw) {
     black_box(unsafe { mapping.as_ptr().read_volatile() });
 }
 
-/// Installs the handler, and shows that it works here.
+/// Installs the handler, and checks that it recovers from a fault in a registered mapping.
 fn survive_a_fault_of_ours() {
     let mapping = Mapping::read_only(&empty_file(), PAGE).unwrap();
     assert_eq!(black_box(mapping.slice(0, 1)), [0]);
@@ -163,8 +163,8 @@ fn a_signal_that_was_ignored_stays_ignored_but_a_fault_is_not() {
     assert_eq!(output.status.signal(), Some(libc::SIGBUS));
 }
 
-/// A slot goes from a range below an address to one above it and back. Read half before and half
-/// after such a change, it would seem to hold the address.
+/// The slot alternates between a range below an address and a range above it. A torn read would
+/// appear to contain that address.
 #[test]
 fn a_range_read_during_a_change_is_not_taken_for_one() {
     const ADDRESS: usize = 5_000;

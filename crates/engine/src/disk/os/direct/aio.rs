@@ -1,6 +1,6 @@
-//! Several direct reads at a time from one thread, by the asynchronous I/O of Linux (`io_submit(2)`).
+//! Issues concurrent direct reads from one thread, using Linux asynchronous I/O (`io_submit(2)`).
 //!
-//! Container runtimes allow these calls by default, unlike those of `io_uring`.
+//! Unlike `io_uring`, these system calls are allowed by default in container runtimes.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -22,7 +22,7 @@ thread_local! {
     static CONTEXT: Cell<Option<Context>> = const { Cell::new(None) };
 }
 
-/// `struct iocb` of `linux/aio_abi.h`. The operation 0 is a read.
+/// Mirrors `struct iocb` from `linux/aio_abi.h`. Opcode 0, the default, is a read.
 #[repr(C)]
 #[derive(Default)]
 struct ControlBlock {
@@ -36,7 +36,7 @@ struct ControlBlock {
     unused: [u64; 2],
 }
 
-/// `struct io_event` of `linux/aio_abi.h`.
+/// Mirrors `struct io_event` from `linux/aio_abi.h`.
 #[repr(C)]
 #[derive(Clone, Copy, Default)]
 struct Completion {
@@ -47,8 +47,8 @@ struct Completion {
     unused: i64,
 }
 
-/// Fills the blocks from their files. A failed read leaves its blocks empty. All stay empty if the
-/// system refuses the calls.
+/// Fills each request's buffer from its file. A failed read leaves its buffer empty, and all
+/// buffers stay empty if asynchronous I/O is unavailable.
 pub(super) fn read(requests: &mut [&mut Request]) {
     let kept = CONTEXT.try_with(Cell::take).ok().flatten();
     let Some(context) = kept.or_else(Context::new) else { return };
@@ -57,7 +57,7 @@ pub(super) fn read(requests: &mut [&mut Request]) {
     }
 }
 
-/// A queue of reads in the kernel. It is empty between two calls of [`read`](Context::read).
+/// A kernel AIO context. No reads are in flight between calls to [`read`](Context::read).
 struct Context(c_ulong);
 
 impl Context {
@@ -68,7 +68,8 @@ impl Context {
         (result == 0).then(|| Context(id))
     }
 
-    /// After an error, the context must not be used again.
+    /// Submits the reads and waits for them to complete. The context must not be reused after an
+    /// error.
     fn read(&self, requests: &mut [&mut Request]) -> io::Result<()> {
         let describe = |(number, (file, blocks)): (u64, &mut &mut Request)| ControlBlock {
             number,
@@ -80,9 +81,9 @@ impl Context {
         };
         let mut controls: Vec<_> = (0..).zip(requests.iter_mut()).map(describe).collect();
         let pointers: Vec<_> = controls.iter_mut().map(ptr::from_mut).collect();
-        // SAFETY: each pointer refers to a live control block, which names an open file and a buffer
-        // of its own with the stated length. The kernel writes to a buffer until its read completes.
-        // Below, each buffer is untouched until then, or never freed.
+        // SAFETY: each pointer refers to a live control block, which specifies an open file and an
+        // exclusive buffer of the stated length. The kernel may write to a buffer until its read
+        // completes, so the code below either leaves the buffer untouched until then or leaks it.
         let submitted = unsafe {
             libc::syscall(libc::SYS_io_submit, self.0, pointers.len(), pointers.as_ptr())
         };
@@ -102,12 +103,14 @@ impl Context {
         Ok(())
     }
 
-    /// Waits until `completions` is full, or until a signal arrives. Returns their number.
+    /// Waits until `completions` is full or a signal arrives. Returns the number of completions
+    /// received.
     fn wait(&self, completions: &mut [Completion]) -> io::Result<usize> {
         let count = completions.len();
         let start = completions.as_mut_ptr();
         let no_timeout = ptr::null_mut::<libc::timespec>();
-        // SAFETY: the call writes at most `count` completions from `start` on.
+        // SAFETY: the call writes at most `count` completions to `start`, which points to a slice
+        // of that length.
         let result = unsafe {
             libc::syscall(libc::SYS_io_getevents, self.0, count, count, start, no_timeout)
         };

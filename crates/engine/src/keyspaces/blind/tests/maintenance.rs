@@ -1,4 +1,4 @@
-//! Blind writes with compaction, checkpoints, expiry, recovery and corruption.
+//! Tests how blind writes interact with compaction, checkpoints, expiry, recovery and corruption.
 
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ fn compaction_keeps_a_displaced_key() {
     }
 }
 
-/// A store whose first segment is sealed and not in memory. It has three stretches of keys in
-/// ascending order, and then "last".
+/// Creates a store whose first segment is sealed and not in memory. The segment contains three
+/// chunks of ascending keys, followed by the key "last".
 fn with_long_segment() -> (SimDisk, KvStore) {
     let disk = SimDisk::new();
     let options = options(&disk).segment_size(4 * SHORTEST_STRETCH);
@@ -57,7 +57,7 @@ fn sets_are_blind_until_a_rewrite_reaches_their_records() {
 #[test]
 fn a_rewrite_verifies_and_sorts_one_stretch_after_the_other() {
     let (disk, store) = with_long_segment();
-    // A sort of the whole segment would reverse the keys.
+    // With this section order, sorting the whole segment in one run would reverse all keys.
     store.index_sections(|key| !u16::from_be_bytes([key[0], key[1]]));
     store.set("last", "new").unwrap();
     assert_eq!(displaced(&store), 1);
@@ -176,7 +176,7 @@ fn an_entry_stays_displaced_while_its_key_is_unreadable() {
         let disk = disk.crashed_image(CrashPlan::KillProcess);
         disk.flip_bit(&path, key as u64, 0);
 
-        // The write is replayed first, and then comes from a checkpoint.
+        // The first startup recovers the write by replay, and later ones load it from a checkpoint.
         for budget in [u64::MAX, 0, u64::MAX] {
             let store = KvStore::open_with("/store", options(&disk).memory_budget(budget)).unwrap();
             assert_eq!(value(&store, writer).as_deref(), Some("new"));

@@ -1,11 +1,12 @@
-//! Blind writes while other threads read, verify, compact and write checkpoints.
+//! Tests blind writes while other threads read, verify, compact and write checkpoints.
 
 use std::sync::atomic::AtomicBool;
 
 use super::*;
 use crate::compaction::Effort;
 
-/// One key never changes. Its twin displaces it again and again, and is removed in between.
+/// One key is never modified, while a colliding key repeatedly displaces its entry and is then
+/// removed.
 #[test]
 fn a_key_is_never_missing_while_its_entry_moves() {
     let [lasting, writer, _] = twins();
