@@ -1,4 +1,4 @@
-//! Whether a user may run a request, and the error if not.
+//! Decides whether a user may run a request, and builds the error reply if not.
 
 use std::fmt;
 
@@ -14,25 +14,27 @@ use crate::spec::flags::{Categories, Flags, KeyFlags};
 use crate::spec::keys::KeyPosition;
 use crate::spec::{Channels, CommandList, Spec, Special};
 
-/// The part of a request that is denied.
+/// The part of a request that the user lacks permission for.
 ///
-/// Ordered by precedence: if several selectors deny a request, the greatest one is reported.
+/// The variants are in increasing order of precedence. If several selectors deny a request, the
+/// denial with the highest precedence is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denial {
-    /// The selected database, or one that the request names.
+    /// The user may not access the selected database, or a database named in the request.
     Database,
-    /// The command.
+    /// The user may not run the command.
     Command,
-    /// The values of all keys, which the command reads or writes without naming them.
+    /// The command reads or writes all keys without naming them, and the user may not access all of
+    /// them.
     AllValues,
-    /// A key: the index of the argument.
+    /// The user may not access the key at this argument index.
     Key(usize),
-    /// A channel: the index of the argument.
+    /// The user may not access the channel at this argument index.
     Channel(usize),
 }
 
 impl Denial {
-    /// The error reply, code included.
+    /// Returns the error reply for this denial, including the `NOPERM` code.
     pub fn message(self, user: &User, spec: &Spec) -> String {
         match self {
             Denial::Command => format!(
@@ -50,7 +52,8 @@ impl Denial {
         }
     }
 
-    /// The reply of `ACL DRYRUN`: no code, and it names the key.
+    /// Returns the explanation used by `ACL DRYRUN`, which has no error code and names the denied
+    /// key or channel.
     pub fn verbose<A: Arguments + ?Sized>(self, user: &User, spec: &Spec, arguments: &A) -> String {
         let name = lossy(user.name());
         let object = lossy(self.object(spec, arguments));
@@ -73,7 +76,7 @@ impl Denial {
         }
     }
 
-    /// What `ACL LOG` names as the object.
+    /// Returns the `object` field for `ACL LOG`: the denied command, key or channel.
     pub fn object<'a, A: Arguments + ?Sized>(self, spec: &Spec, arguments: &'a A) -> &'a [u8] {
         match self {
             Denial::Database | Denial::Command | Denial::AllValues => spec.full_name.as_bytes(),
@@ -81,7 +84,7 @@ impl Denial {
         }
     }
 
-    /// What `ACL LOG` names as the reason.
+    /// Returns the `reason` field for `ACL LOG`.
     pub fn reason(self) -> Reason {
         match self {
             Denial::Database => Reason::Database,
@@ -92,7 +95,7 @@ impl Denial {
     }
 }
 
-/// What a command does with a key that it opens.
+/// Whether a command opens a key for reading or for writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Opening {
     Read,
@@ -100,8 +103,8 @@ pub enum Opening {
 }
 
 impl User {
-    /// Whether the user may run a request. For a container pass the subcommand; `arguments` begin
-    /// with the container's name all the same.
+    /// Checks whether the user may run a request. For a container command, `spec` must be that of
+    /// the subcommand, although `arguments` still starts with the container's name.
     #[inline]
     pub fn permits<A: Arguments + ?Sized>(
         &self,
@@ -115,8 +118,9 @@ impl User {
         self.examine(spec, arguments, selected)
     }
 
-    /// Whether the user may run each request of this command that the `earlier` rules allowed. A
-    /// transaction or a script may use any of those rules. Patterns are compared by their text.
+    /// Returns whether this user still has every permission for the command that `earlier` had. For
+    /// a transaction or script, all rules are compared, because it may run any command. Patterns
+    /// are compared textually.
     pub fn permits_as_before(&self, earlier: &User, spec: &Spec) -> bool {
         let runs_others = spec.is_script() || spec.special == Special::Exec;
         let is_kept = |old: &Selector| {
@@ -128,29 +132,31 @@ impl User {
         earlier.all_selectors().filter(|old| runs_others || old.allows_some(spec)).all(is_kept)
     }
 
-    /// Whether the user may open a key with this command. Unlike [`permits`](User::permits), it does
-    /// not need to know which arguments are keys.
+    /// Returns whether the user may open `key` with this command. Unlike
+    /// [`permits`](User::permits), this does not depend on knowing which arguments are keys.
     pub fn permits_opening(&self, spec: &Spec, key: &[u8], opening: Opening) -> bool {
         self.all_selectors().any(|selector| selector.permits_opening(spec, key, opening))
     }
 
-    /// Whether a permitted command may use every key of database 0 with a prefix.
+    /// Returns whether an already permitted command may access every key in database 0 that starts
+    /// with `prefix`.
     pub fn permits_prefix(&self, spec: &Spec, prefix: &[u8], flags: KeyFlags) -> bool {
         let is_candidate =
             |it: &&Selector| it.allows_some(spec) && it.databases.contain(Database::FIRST);
         let candidates = || self.all_selectors().filter(is_candidate);
         let covers = |it: &Selector| it.allows_prefix(prefix, flags);
-        // A selector for some first arguments may not be the one that has permitted the command.
+        // A selector that allows only certain first arguments may not be the one that permitted
+        // this request, so in that case every candidate must cover the prefix.
         let all_cover = || candidates().all(covers);
         candidates().any(|it| covers(it) && (it.allows_command(spec, None) || all_cover()))
     }
 
-    /// Whether the user may subscribe to a channel, or to a pattern.
+    /// Returns whether the user may subscribe to a channel or channel pattern.
     pub fn permits_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.all_selectors().any(|selector| selector.allows_channel(name, is_pattern))
     }
 
-    /// Whether the user may run a request that also reads keys which it does not name.
+    /// Returns whether the user may run a request that also reads keys not named in its arguments.
     pub fn permits_reading_all_keys<A: Arguments + ?Sized>(
         &self,
         spec: &Spec,
@@ -163,14 +169,16 @@ impl User {
         })
     }
 
-    /// Whether the user may see the values of all keys in the reply of this command.
+    /// Returns whether this command's reply may show the user the values of all keys.
     pub fn sees_all_values(&self, spec: &Spec) -> bool {
         self.all_selectors()
             .any(|it| it.allows_some(spec) && self.permits_all_values(it, spec, KeyFlags::ACCESS))
     }
 
     fn permits_all_values(&self, selector: &Selector, spec: &Spec, flags: KeyFlags) -> bool {
-        // Redis' users for replicas, Sentinels and exporters look like this: `+psync +replconf +ping`.
+        // Accept users that are granted the command by name and have no key patterns. Redis users
+        // for replicas, Sentinels and exporters are defined that way, as in
+        // `+psync +replconf +ping`.
         let is_dedicated =
             || selector.names(spec) && !self.all_selectors().any(Selector::has_key_patterns);
         selector.databases == Databases::All && (selector.allows_every_key(flags) || is_dedicated())
@@ -230,7 +238,8 @@ impl Selector {
         // `XREADGROUP` changes the stream, but only needs permission to read it.
         let only_reads = specs.iter().all(|keys| keys.flags.contains(KeyFlags::RO));
         let allows = |flags: KeyFlags| match opening {
-            // A command also looks at keys that it only writes.
+            // A read-only key spec does not authorize a write. Any spec authorizes a read, because
+            // commands also inspect the keys that they write.
             Opening::Write if flags.contains(KeyFlags::RO) && !only_reads => false,
             _ => self.allows_key(key, least(flags, opening)),
         };
@@ -242,7 +251,8 @@ impl Selector {
     }
 }
 
-/// What a command at least does with a key: its options may decide that.
+/// Returns the minimum access that opening a key requires, allowing for commands whose access
+/// depends on their options.
 fn least(flags: KeyFlags, opening: Opening) -> KeyFlags {
     match opening {
         _ if !flags.contains(KeyFlags::VARIABLE_FLAGS) => flags,
@@ -251,14 +261,14 @@ fn least(flags: KeyFlags, opening: Opening) -> KeyFlags {
     }
 }
 
-/// Why `ACL DRYRUN` has no answer. The text follows `ERR ` in the reply.
+/// An error from `ACL DRYRUN`. The reply is its message prefixed with `ERR `.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DryRunError {
     /// There is no such user.
     User(String),
     /// There is no such command.
     Command(String),
-    /// The command does not take so many arguments.
+    /// The command was given the wrong number of arguments.
     Arity(&'static str),
 }
 
@@ -276,8 +286,8 @@ impl fmt::Display for DryRunError {
 
 impl std::error::Error for DryRunError {}
 
-/// `ACL DRYRUN`: `None` if the user may run `arguments`, else the reason, which is not an error
-/// reply. `spec` is the command of the arguments, if it is known.
+/// Implements `ACL DRYRUN`. Returns `None` if the user may run `arguments`, or else an explanation
+/// to send as a normal reply. `spec` is `None` if the command is unknown.
 pub fn dry_run<A: Arguments + ?Sized>(
     store: &AclStore,
     user: &[u8],
@@ -294,7 +304,8 @@ pub fn dry_run<A: Arguments + ?Sized>(
     Ok(denial.map(|denial| denial.verbose(&user, spec, arguments)))
 }
 
-/// `ACL CAT category`: the full names of the commands in it; `None` if there are none.
+/// Returns the full names of the commands in `category` for `ACL CAT`, or `None` if the category is
+/// unknown or empty.
 pub fn commands_in(commands: CommandList, category: &[u8]) -> Option<Vec<&'static str>> {
     let found = commands.in_category(Categories::named(category)?).map(|spec| spec.full_name);
     Some(Vec::from_iter(found)).filter(|names| !names.is_empty())

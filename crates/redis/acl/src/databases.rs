@@ -1,4 +1,5 @@
-//! The databases that a selector allows, in the rules of Valkey 9.1: `alldbs`, `resetdbs`, `db=0,2`.
+//! Restricts a selector to certain databases, using the Valkey 9.1 rules `alldbs`, `resetdbs` and
+//! `db=0,2`.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,7 @@ pub(super) enum Databases {
 }
 
 impl Databases {
-    /// The databases after a rule. `None` if the rule is about something else.
+    /// Parses a database rule, or returns `None` if `rule` is not about databases.
     pub(super) fn of_rule(rule: &[u8]) -> Option<Result<Databases, RuleError>> {
         match rule.to_ascii_lowercase().as_slice() {
             b"alldbs" => Some(Ok(Databases::All)),
@@ -30,7 +31,8 @@ impl Databases {
         }
     }
 
-    /// Whether all databases are allowed that a request uses, if its client has selected `selected`.
+    /// Returns whether every database that the request uses is allowed, given the client's
+    /// `selected` database.
     pub(super) fn permit<A: Arguments + ?Sized>(
         &self,
         spec: &Spec,
@@ -70,7 +72,8 @@ impl Databases {
         }
     }
 
-    /// The rule. `None` for all databases, so that Redis can read the user, too.
+    /// Formats the allowed databases as an ACL rule. Returns `None` if all are allowed, so that the
+    /// user's definition stays readable by Redis.
     pub(super) fn describe(&self) -> Option<Vec<u8>> {
         let Databases::Only(allowed) = self else { return None };
         if allowed.is_empty() {

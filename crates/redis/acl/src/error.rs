@@ -1,29 +1,30 @@
-//! Errors in ACL rules, with the texts of Redis.
+//! Errors in ACL rules, with the same messages as in Redis.
 
 use std::fmt;
 
-/// Maximum length of a user's name, in bytes. Each connection, and each entry of a log, has a copy.
+/// Maximum length of a username, in bytes. It is limited because every connection and log entry
+/// stores a copy.
 pub(super) const LONGEST_NAME: usize = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleError {
-    /// It is no rule, or its pattern has a space in it.
+    /// The rule is not recognized, or its pattern contains a space.
     Syntax,
-    /// No command or category has that name.
+    /// The rule names an unknown command or category.
     Unknown,
-    /// A key pattern that adds nothing.
+    /// A key pattern was added although all keys are already allowed.
     AfterAllKeys,
-    /// A channel pattern that adds nothing.
+    /// A channel pattern was added although all channels are already allowed.
     AfterAllChannels,
-    /// The password to remove is not there.
+    /// The user does not have the password that the rule removes.
     NoSuchPassword,
-    /// Not a SHA-256 digest.
+    /// The password hash is not a valid SHA-256 digest.
     BadDigest,
-    /// A first argument of a subcommand.
+    /// The rule restricts the first argument of a subcommand, which is not supported.
     FirstArgument,
-    /// No database can have this number.
+    /// The database number is out of range.
     Database,
-    /// A check of the patterns would take too long.
+    /// The user's patterns would be too expensive to match.
     Cost,
 }
 
@@ -57,16 +58,17 @@ impl fmt::Display for RuleError {
 
 impl std::error::Error for RuleError {}
 
-/// Why `ACL SETUSER` changes nothing. The text follows `ERR ` in the reply.
+/// An error from `ACL SETUSER`, which leaves the user unchanged. The reply is its message prefixed
+/// with `ERR `.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SetUserError {
-    /// The name has a space or a null character in it.
+    /// The username contains a space or a NUL character.
     Name,
-    /// The name is too long.
+    /// The username is too long.
     LongName,
-    /// A rule cannot be taken: which, and why.
+    /// A rule is invalid. Holds the rule and the reason.
     Rule(String, RuleError),
-    /// A selector that begins so does not end.
+    /// A selector has no closing parenthesis. Holds the start of the selector.
     Parenthesis(String),
 }
 

@@ -1,5 +1,7 @@
-//! Slows down password guessing. After some failed logins from an address, each new wrong password
-//! pauses the logins from that address, and the error is delayed:
+//! Throttles password guessing.
+//!
+//! After a few failed logins from an address, its error replies are delayed, and each new wrong
+//! password also pauses all logins from that address:
 //!
 //! ```text
 //!  login ─▶ waits while its address is paused ─▶ checked ─┬─ right: answered
@@ -8,10 +10,10 @@
 //! ```
 //!
 //! # Invariants
-//! - During a pause, no password is checked. Otherwise a guesser with many connections would only
-//!   look for the reply that is not delayed.
-//! - Only a new guess causes a pause. So behind a proxy, a client with an outdated password does
-//!   not slow down the others.
+//! - No password is checked during a pause. Otherwise, an attacker could guess on many connections
+//!   concurrently and simply watch for the one reply that is not delayed.
+//! - Only a new guess causes a pause, so a client that keeps retrying an outdated password does not
+//!   slow down other clients behind the same proxy.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;
@@ -23,21 +25,22 @@ use parking_lot::Mutex;
 
 use super::PasswordDigest;
 
-/// Failed logins of an address that cause no delay: people mistype.
+/// Number of failed logins that an address is allowed without any delay, to tolerate typos.
 const FREE: u32 = 3;
-/// The first delay of an error. It doubles with each further failure.
+/// Initial delay of the error reply to a failed login. It doubles with each further failure.
 const SHORTEST: Duration = Duration::from_millis(10);
 const LONGEST: Duration = Duration::from_secs(1);
-/// The pause after a guess: for its address, and for all addresses without free failures.
+/// How long an address is paused after a new wrong guess. All other throttled addresses are paused
+/// for `PAUSE_OF_ALL`.
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_OF_ALL: Duration = Duration::from_millis(10);
 /// Time without a failed login after which an address's failures are forgotten.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
-/// Maximum number of addresses that are remembered, and of wrong logins for each.
+/// Maximum number of addresses whose failed logins are tracked.
 const MAX_ADDRESSES: usize = 10_000;
 const MAX_GUESSES: usize = 8;
 
-/// The addresses from which logins have failed lately.
+/// Tracks recent failed logins by client address, in order to throttle password guessing.
 #[derive(Debug)]
 pub struct FailedLogins(Mutex<Table>);
 
@@ -45,21 +48,21 @@ pub struct FailedLogins(Mutex<Table>);
 struct Table {
     by_address: HashMap<IpAddr, Failures>,
     paused_until: Duration,
-    /// Orders the logins that wait, so that no connection is always the last.
+    /// Adds jitter to the retry times of waiting logins, so that no connection is starved.
     lottery: fastrand::Rng,
 }
 
 #[derive(Debug, Default)]
 struct Failures {
     count: u32,
-    /// Time of the last failure, by the monotonic clock.
+    /// Monotonic timestamp of the last failure.
     last: Duration,
     paused_until: Duration,
-    /// Keyed hashes of the last wrong logins, newest first.
+    /// Keyed hashes of the most recent wrong credentials, newest first.
     guesses: [u64; MAX_GUESSES],
 }
 
-/// When to send the error for a failed login that is already counted.
+/// The time at which to send the error reply for a failed login that has already been recorded.
 #[derive(Debug, Default)]
 pub struct DelayedError(Option<Duration>);
 
@@ -81,7 +84,8 @@ impl Default for FailedLogins {
 }
 
 impl FailedLogins {
-    /// When to call this again for the same login; `None` if it is answered now.
+    /// Throttles a login attempt. Returns the time at which to call this again for the same
+    /// attempt, or `None` if the client can be answered now.
     pub fn wait(
         &self,
         attempt: &Attempt<'_>,
@@ -111,7 +115,7 @@ impl FailedLogins {
 }
 
 impl Table {
-    /// When a login may try again, if its address is paused.
+    /// Returns the time at which a login may be retried, or `None` if its address is not paused.
     fn pause(&mut self, network: IpAddr, now: Duration) -> Option<Duration> {
         let failures = self.by_address.get(&network);
         let failures = failures.filter(|it| it.count >= FREE && !it.is_forgotten(now))?;
@@ -119,7 +123,7 @@ impl Table {
         (now < end).then(|| end + PAUSE.mul_f32(self.lottery.f32()))
     }
 
-    /// Records a failed login. Returns the delay of its error.
+    /// Records a failed login, and returns how long to delay its error reply.
     fn add(&mut self, network: IpAddr, guess: u64, now: Duration) -> Option<Duration> {
         let known = &mut self.by_address;
         if known.len() >= MAX_ADDRESSES {
@@ -129,7 +133,7 @@ impl Table {
             known.retain(|_, failures| failures.count >= FREE);
         }
         if known.len() >= MAX_ADDRESSES {
-            // With so many attackers at once it does not matter which are forgotten.
+            // With this many concurrent attackers, it does not matter which ones are forgotten.
             known.clear();
         }
         let failures = known.entry(network).or_default();
@@ -163,11 +167,11 @@ mod tests {
     #[derive(Debug, PartialEq, Eq)]
     enum Outcome {
         Paused,
-        /// With the delay of the reply in milliseconds.
+        /// The password was checked, and the reply is delayed by this many milliseconds.
         Checked(u128),
     }
 
-    /// A login over a new connection.
+    /// Simulates a login on a new connection at time `millis`.
     fn log_in(
         failed: &FailedLogins,
         address: impl Into<IpAddr>,
@@ -201,7 +205,8 @@ mod tests {
 
     #[test]
     fn more_connections_do_not_allow_more_guesses() {
-        // For 10 s, a guesser opens a connection each millisecond, and awaits no reply.
+        // For 10 s, an attacker opens a new connection every millisecond without waiting for
+        // replies.
         let guesses = |addresses: u64| {
             let failed = FailedLogins::default();
             let guess = |now| log_in(&failed, [10, 0, 0, (now % addresses) as u8], now, now);

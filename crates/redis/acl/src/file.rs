@@ -1,6 +1,6 @@
-//! The users in a file: a line `user NAME rules...` for each.
+//! Loads and saves ACL files, which contain one `user NAME rules...` line per user.
 //!
-//! A file is applied whole or not at all. `ACL SAVE` replaces the file, without its comments.
+//! A file is applied atomically. `ACL SAVE` overwrites the file and does not preserve its comments.
 
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
@@ -14,23 +14,23 @@ use super::store::{AclStore, DEFAULT, UserSet};
 use super::user::{User, UserId, check_name, lossy};
 use crate::spec::CommandList;
 
-/// Why a file cannot be read, applied or written. Nothing has changed.
+/// An error in loading or saving an ACL file. The users and the file are left unchanged.
 #[derive(Debug)]
 pub enum FileError {
-    /// The operating system refused to read or write the file.
+    /// The file could not be read or written.
     Io(PathBuf, io::Error),
-    /// Some lines are invalid: correct them.
+    /// The file contains invalid lines, which must be corrected.
     Lines(PathBuf, Vec<LineError>),
-    /// The file has no line for the user `default`, who could then do everything without a
-    /// password.
+    /// The file does not define the `default` user, which would leave that user with full access
+    /// and no password.
     NoDefault(PathBuf),
-    /// The file lets `default` in without a password, although `requirepass` is set.
+    /// The file allows `default` to log in without a password, although `requirepass` is set.
     OpenDefault(PathBuf),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LineError {
-    /// From 1.
+    /// The line number, starting at 1.
     pub line: usize,
     pub message: String,
 }
@@ -69,20 +69,20 @@ impl fmt::Display for FileError {
 impl std::error::Error for FileError {}
 
 impl UserSet {
-    /// Whether clients need no login.
+    /// Returns whether clients can use the server without authenticating.
     pub fn is_open(&self) -> bool {
         self.by_name.get(DEFAULT).is_some_and(|user| user.is_enabled() && user.needs_no_password())
     }
 }
 
 impl AclStore {
-    /// Replaces all users by those of a file: `ACL LOAD`, and at the start.
+    /// Replaces all users with those in an ACL file. Used at startup and by `ACL LOAD`.
     pub fn load(&self, path: &Path) -> Result<(), FileError> {
         self.load_protected(path, None)
     }
 
-    /// As [`load`](AclStore::load), but if the file has no line for the user `default`, that user
-    /// gets `password`.
+    /// Like [`load`](AclStore::load), but protects the `default` user with `password` if the file
+    /// does not define that user.
     pub fn load_protected(&self, path: &Path, password: Option<&[u8]>) -> Result<(), FileError> {
         let mut users = self.read_file(path)?;
         match password {
@@ -96,14 +96,15 @@ impl AclStore {
         Ok(())
     }
 
-    /// The users of a file. The store does not change.
+    /// Parses the users in an ACL file without applying them.
     pub fn read_file(&self, path: &Path) -> Result<UserSet, FileError> {
         let text = read(path).map_err(|error| FileError::Io(path.to_owned(), error))?;
         parse(&text, self.commands).map_err(|errors| FileError::Lines(path.to_owned(), errors))
     }
 
-    /// Whether the [line](User::line) of a user gives that user again. A pattern that ends with `)` may
-    /// end its selector there, and the settings cannot have an empty name.
+    /// Returns whether parsing the user's [ACL line](User::line) reproduces the same user. This can
+    /// fail because a pattern that ends in `)` may close its selector early, and because the
+    /// settings cannot represent an empty name.
     pub fn reads_back(&self, user: &User) -> bool {
         let line = user.line();
         let read = parse_line(&line, &UserSet::empty(), self.commands);
@@ -113,7 +114,7 @@ impl AclStore {
             && read.is_ok_and(|read| read.is_some_and(|it| it.line() == line))
     }
 
-    /// Writes users to a file: `ACL SAVE`. After an error the file is as it was.
+    /// Writes users to a file for `ACL SAVE`. On error, the file is left unchanged.
     pub fn save(&self, path: &Path, saved: Saved) -> Result<(), FileError> {
         let _writing = self.writing();
         let mut text = self.saved_lines(saved).join(&b'\n');
@@ -122,7 +123,7 @@ impl AclStore {
     }
 }
 
-/// The users in the text of a file, or all errors in it.
+/// Parses the contents of an ACL file, and returns either its users or all the errors found.
 pub fn parse(text: &[u8], commands: CommandList) -> Result<UserSet, Vec<LineError>> {
     let mut users = UserSet::empty();
     let mut errors = Vec::new();
@@ -136,7 +137,7 @@ pub fn parse(text: &[u8], commands: CommandList) -> Result<UserSet, Vec<LineErro
     if errors.is_empty() { Ok(users) } else { Err(errors) }
 }
 
-/// The user of a line; `None` if the line is empty or a comment.
+/// Parses one user definition. Returns `None` for a blank line or a comment.
 fn parse_line(line: &[u8], users: &UserSet, commands: CommandList) -> Result<Option<User>, String> {
     let line = line.trim_ascii();
     if line.is_empty() || line.starts_with(b"#") {
@@ -153,7 +154,7 @@ fn parse_line(line: &[u8], users: &UserSet, commands: CommandList) -> Result<Opt
     if users.contains(name) {
         return Err(format!("duplicate user '{}'", lossy(name)));
     }
-    // `AclStore::replace` assigns the id.
+    // The id is a placeholder until `AclStore::replace` assigns the real one.
     let mut user = User::new(UserId(0), name);
     let rules: Vec<&[u8]> = words.collect();
     user.apply_all(&rules, commands).map_err(|error| match error {

@@ -1,4 +1,8 @@
-//! Users and their permissions, in the rule language of Redis 7.4 and Valkey 9.1.
+//! Access control: users and their permissions, in the ACL rule language of Redis 7.4 and Valkey
+//! 9.1.
+//!
+//! Permissions are checked on every request but rarely change, so each connection holds its own
+//! reference to its user and detects changes with a single atomic read.
 //!
 //! ```text
 //!  AclStore ── users by name ──▶ Arc<User> ── root rules, further selectors, passwords
@@ -7,21 +11,22 @@
 //!  one atomic read a request ◀───────────────── Login (a connection)
 //! ```
 //!
-//! A `User` never changes: a change of rules replaces it and increments the generation. A
-//! connection that sees a new generation looks its user up again. If the user was deleted, the
-//! connection is closed, even if there is a new user of the same name.
+//! A `User` is immutable, so a check sees either all of a rule change or none of it. For example,
+//! `ACL SETUSER alice -get` replaces the user and increments the store's generation. On their next
+//! request, Alice's connections see the new generation and look her up again. If a user has been
+//! deleted, its connections are closed, even if a new user with the same name now exists.
 //!
-//! - [`spec`]: what rules can know of a command: flags, categories, keys, arguments
-//! - [`store`]: the users, logging in, `SETUSER`, `DELUSER`, `LIST`
-//! - [`user`]: one user, its rules and how they are described
-//! - [`selector`]: a set of rules on commands, keys and channels
-//! - `databases`: the rules of a selector on databases
-//! - [`check`]: whether a request may run
-//! - [`failures`]: slows down password guessing
-//! - [`log`]: denied requests
-//! - [`mod@file`]: the users in a file
+//! - [`spec`]: the command metadata that rules refer to: flags, categories, keys and arguments
+//! - [`store`]: the set of users, authentication, `SETUSER`, `DELUSER` and `LIST`
+//! - [`user`]: a single user, its rules and their textual form
+//! - [`selector`]: a set of rules for commands, keys and channels
+//! - `databases`: a selector's rules for databases
+//! - [`check`]: decides whether a request may run
+//! - [`failures`]: throttles password guessing
+//! - [`log`]: records denied requests
+//! - [`mod@file`]: loads and saves ACL files
 //! - [`shared`]: cluster-wide users
-//! - [`password`]: digests, comparison, generation
+//! - [`password`]: hashes, compares and generates passwords
 
 #![allow(missing_docs, reason = "only the server uses this crate")]
 

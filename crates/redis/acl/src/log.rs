@@ -1,7 +1,7 @@
-//! `ACL LOG`: the latest denials, newest first.
+//! The log of recently denied requests that `ACL LOG` returns, newest first.
 //!
-//! Similar denials within a minute share one entry with a count. Only the ten newest entries are
-//! compared for that.
+//! Similar denials within a minute are merged into one entry with a count. Only the ten newest
+//! entries are considered for merging.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,9 +10,10 @@ use aryavarth::UnixMillis;
 /// Number of entries that are kept by default.
 pub const DEFAULT_CAPACITY: usize = 128;
 const LOOKED_AT: usize = 10;
-/// Maximum bytes of a name that are kept.
+/// Length in bytes to which usernames and object names are truncated in the log.
 const LONGEST_NAME: usize = 1024;
-/// Maximum bytes of a line of `CLIENT LIST` that are kept: enough for a client with long names.
+/// Length in bytes to which a client's `CLIENT LIST` line is truncated. It leaves room for a client
+/// with long names.
 const LONGEST_CLIENT_INFO: usize = 4096;
 const GROUPING_MILLIS: u64 = 60_000;
 
@@ -26,12 +27,12 @@ pub enum Reason {
     Channel,
     /// A database is not allowed.
     Database,
-    /// The name or the password is wrong.
+    /// The username or password is wrong.
     Auth,
 }
 
 impl Reason {
-    /// Its name in the reply.
+    /// Returns the name of this reason in `ACL LOG` replies.
     pub const fn name(self) -> &'static str {
         match self {
             Reason::Command => "command",
@@ -43,17 +44,17 @@ impl Reason {
     }
 }
 
-/// Whether the request was part of a transaction.
+/// Whether a denied command was sent directly, in a transaction or from a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogContext {
     TopLevel,
     Multi,
-    /// A script.
+    /// The command was called from a script.
     Lua,
 }
 
 impl LogContext {
-    /// Its name in the reply.
+    /// Returns the name of this context in `ACL LOG` replies.
     pub const fn name(self) -> &'static str {
         match self {
             LogContext::TopLevel => "toplevel",
@@ -68,35 +69,35 @@ impl LogContext {
 pub struct LogEvent<'a> {
     pub reason: Reason,
     pub context: LogContext,
-    /// The full name of the command, the key, or the channel; for a failed login the name of the
-    /// command as it was sent.
+    /// The denied key, channel or full command name. For a failed login, this is the command name
+    /// as the client sent it.
     pub object: &'a [u8],
     /// The user, or the name given in a failed login.
     pub username: &'a [u8],
-    /// The line of `CLIENT LIST`.
+    /// The client's description in `CLIENT LIST` format.
     pub client_info: &'a [u8],
 }
 
 #[derive(Clone, Debug)]
 pub struct LogEntry {
-    /// Number of similar denials.
+    /// Number of similar denials merged into this entry.
     pub count: u64,
     pub reason: Reason,
     pub context: LogContext,
     pub object: Box<[u8]>,
     pub username: Box<[u8]>,
-    /// The client of the latest denial.
+    /// The `CLIENT LIST` line of the client that was denied most recently.
     pub client_info: Box<[u8]>,
-    /// From 0.
+    /// The entry's sequence number, starting at 0.
     pub id: u64,
-    /// The first denial.
+    /// Timestamp of the first denial in this entry.
     pub created: UnixMillis,
-    /// The latest denial.
+    /// Timestamp of the most recent denial in this entry.
     pub updated: UnixMillis,
 }
 
 impl LogEntry {
-    /// Seconds since the latest denial.
+    /// Returns the number of seconds since the entry's most recent denial.
     pub fn age_seconds(&self, now: UnixMillis) -> f64 {
         now.0.saturating_sub(self.updated.0) as f64 / 1000.0
     }
@@ -112,7 +113,7 @@ impl LogEntry {
 
 #[derive(Debug)]
 pub struct AclLog {
-    /// The newest first.
+    /// The log entries, newest first.
     entries: VecDeque<LogEntry>,
     capacity: usize,
     next_id: u64,
@@ -164,12 +165,12 @@ impl AclLog {
         }
     }
 
-    /// The entries, newest first.
+    /// Returns the log entries, newest first.
     pub fn entries(&self) -> impl ExactSizeIterator<Item = &LogEntry> {
         self.entries.iter()
     }
 
-    /// Removes all entries. The numbering continues.
+    /// Removes all entries, without resetting the sequence of entry ids.
     pub fn reset(&mut self) {
         self.entries.clear();
     }
@@ -189,7 +190,7 @@ impl AclLog {
     }
 }
 
-/// The part of a name that is kept: a client may send a very long one.
+/// Truncates a name for the log, because a client may send a very long one.
 fn beginning(name: &[u8]) -> &[u8] {
     &name[..name.len().min(LONGEST_NAME)]
 }

@@ -1,4 +1,5 @@
-//! Passwords. Only their SHA-256 digests are stored, and compared in constant time.
+//! Password hashing and generation. Only SHA-256 digests are stored, and they are compared in
+//! constant time.
 
 use std::fmt;
 
@@ -10,14 +11,14 @@ use subtle::{Choice, ConstantTimeEq};
 pub struct PasswordDigest([u8; 32]);
 
 impl PasswordDigest {
-    /// A digest that no password has.
+    /// A dummy digest that matches no password.
     pub(super) const NOBODYS: PasswordDigest = PasswordDigest([0; 32]);
 
     pub fn of(password: &[u8]) -> PasswordDigest {
         PasswordDigest(Sha256::digest(password).into())
     }
 
-    /// `None` if `text` is not exactly 64 lowercase hexadecimal digits.
+    /// Parses a digest, or returns `None` if `text` is not exactly 64 lowercase hexadecimal digits.
     pub fn from_hex(text: &[u8]) -> Option<PasswordDigest> {
         let mut digest = [0; 32];
         let (pairs, rest) = text.as_chunks::<2>();
@@ -30,7 +31,7 @@ impl PasswordDigest {
         Some(PasswordDigest(digest))
     }
 
-    /// Compares in constant time.
+    /// Compares two digests in constant time.
     pub fn matches(&self, other: &PasswordDigest) -> Choice {
         self.0.ct_eq(&other.0)
     }
@@ -56,7 +57,7 @@ impl fmt::Debug for PasswordDigest {
     }
 }
 
-/// Why no password is generated. The text follows `ERR ` in the reply.
+/// An error from `ACL GENPASS`. The reply is its message prefixed with `ERR `.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GenerateError {
     /// The number of bits is out of range.
@@ -79,7 +80,7 @@ impl fmt::Display for GenerateError {
 
 impl std::error::Error for GenerateError {}
 
-/// A random password for `ACL GENPASS`: hexadecimal digits for this many bits, 256 by default.
+/// Generates a random hexadecimal password of `bits` bits (256 by default) for `ACL GENPASS`.
 pub fn generate_password(bits: Option<i64>) -> Result<String, GenerateError> {
     let bits = bits.unwrap_or(256);
     if !(1..=4096).contains(&bits) {

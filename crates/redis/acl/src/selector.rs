@@ -1,5 +1,5 @@
-//! A selector: a set of rules on commands, keys and channels. A user has a root selector and may
-//! have more. A request may run if one selector allows all of it.
+//! Selectors, the sets of rules that grant access to commands, keys and channels. Every user has a
+//! root selector and may have others. A request is permitted if a single selector allows all of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::spec::{Channels, CommandId, CommandList, Spec, absent};
 
 const WORDS: usize = CommandId::LIMIT.div_ceil(64);
 
-/// A bit for each command and subcommand.
+/// A bitset with one bit per command and subcommand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct CommandBits([u64; WORDS]);
 
@@ -41,11 +41,12 @@ enum Permission {
     Deny,
 }
 
-/// A rule on commands as it was given, in lower case. Kept for descriptions.
+/// A command rule as the client wrote it, in lowercase. It is kept so that the selector can be
+/// described later.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct CommandRule {
     permission: Permission,
-    /// What follows the sign: `get`, `config|get`, `@read`.
+    /// The rule without its leading `+` or `-`, such as `get`, `config|get` or `@read`.
     text: Box<[u8]>,
 }
 
@@ -84,15 +85,15 @@ impl Access {
     }
 }
 
-/// Rules on commands, keys and channels.
+/// A set of ACL rules that grants access to commands, keys, channels and databases.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selector {
     commands: CommandBits,
-    /// No command was denied since all were allowed.
+    /// Whether all commands are allowed, with no denial after the last `+@all`.
     all_commands: bool,
-    /// The rules begin with `+@all`, so commands of later releases are allowed, too.
+    /// Whether the rules start with `+@all`, which also allows commands added in later releases.
     begins_with_all: bool,
-    /// In the order given, without rules that a later one has replaced.
+    /// The command rules in their original order, excluding those superseded by a later rule.
     rules: Vec<CommandRule>,
     /// Allowed first arguments of commands that are otherwise denied (`+select|0`).
     first_arguments: Vec<(CommandId, Box<[u8]>)>,
@@ -104,7 +105,7 @@ pub struct Selector {
 }
 
 impl Selector {
-    /// A selector that allows nothing.
+    /// Creates a selector that allows nothing.
     pub fn new() -> Selector {
         Selector {
             commands: CommandBits([0; WORDS]),
@@ -120,7 +121,7 @@ impl Selector {
         }
     }
 
-    /// Applies the rules within parentheses.
+    /// Applies a whitespace-separated list of rules, as written between a selector's parentheses.
     pub fn parse(mut self, rules: &[u8], commands: CommandList) -> Result<Selector, RuleError> {
         let words = rules.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
         for word in words {
@@ -129,7 +130,8 @@ impl Selector {
         Ok(self)
     }
 
-    /// Applies one rule, or changes nothing. `commands` are those that rules can name.
+    /// Applies one rule, leaving the selector unchanged on error. `commands` lists the commands
+    /// that rules can refer to.
     pub fn apply(&mut self, rule: &[u8], commands: CommandList) -> Result<(), RuleError> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
         if is("allkeys") || is("~*") {
@@ -187,7 +189,7 @@ impl Selector {
         self.patterns.clear();
     }
 
-    /// `allchannels`
+    /// Allows every channel, like the `allchannels` rule.
     pub fn allow_all_channels(&mut self) {
         self.set_all_channels(Permission::Allow);
     }
@@ -292,7 +294,8 @@ impl Selector {
         }
     }
 
-    /// Keeps a rule for descriptions. It replaces rules that it makes void.
+    /// Records a command rule for later descriptions, dropping any earlier rules that it
+    /// supersedes.
     fn note(&mut self, text: &[u8], permission: Permission) {
         let text = text.to_ascii_lowercase();
         self.rules.retain(|rule| match rule.text.strip_prefix(text.as_slice()) {
@@ -302,12 +305,13 @@ impl Selector {
         self.rules.push(CommandRule { permission, text: text.into() });
     }
 
-    /// Whether it allows everything.
+    /// Returns whether the selector allows every command, key, channel and database.
     pub fn allows_everything(&self) -> bool {
         self.all_commands && self.all_keys && self.all_channels && self.databases == Databases::All
     }
 
-    /// Whether it allows the command; `first` is the argument after the name.
+    /// Returns whether the selector allows the command, where `first` is the argument after the
+    /// command name.
     pub fn allows_command(&self, spec: &Spec, first: Option<&[u8]>) -> bool {
         self.all_commands
             || self.commands.contains(spec.id)
@@ -317,12 +321,12 @@ impl Selector {
             })
     }
 
-    /// Whether it allows the command with some first argument.
+    /// Returns whether the selector allows the command, at least with certain first arguments.
     pub fn allows_some(&self, spec: &Spec) -> bool {
         self.allows_command(spec, None) || self.first_arguments.iter().any(|(id, _)| *id == spec.id)
     }
 
-    /// Whether it allows everything that `other` allows.
+    /// Returns whether this selector allows everything that `other` allows.
     pub fn covers(&self, other: &Selector) -> bool {
         self.commands.includes(&other.commands)
             && other.first_arguments.iter().all(|rule| self.has_first_argument(rule))
@@ -330,7 +334,7 @@ impl Selector {
             && self.covers_keys(other)
     }
 
-    /// Whether it allows each use of one command that `other` allows.
+    /// Returns whether this selector allows every use of the given command that `other` allows.
     pub fn covers_command(&self, other: &Selector, spec: &Spec) -> bool {
         let mut rules = other.first_arguments.iter().filter(|(id, _)| *id == spec.id);
         (self.allows_command(spec, None) || !other.allows_command(spec, None))
@@ -361,7 +365,8 @@ impl Selector {
             && self.databases.include(&other.databases)
     }
 
-    /// The [steps](Pattern::steps) to compare a name of this length with all patterns.
+    /// Returns the cost, in [steps](Pattern::steps), of matching a name of `length` bytes against
+    /// all key and channel patterns.
     pub fn steps(&self, length: usize) -> usize {
         let patterns = self.patterns.iter().map(|it| &it.pattern).chain(&self.channels);
         patterns.map(|pattern| pattern.steps(length)).sum()
@@ -371,7 +376,8 @@ impl Selector {
         !self.patterns.is_empty()
     }
 
-    /// Whether a rule allows the command by its name, and not by a category.
+    /// Returns whether a rule allows the command explicitly by name, rather than through a
+    /// category.
     pub fn names(&self, spec: &Spec) -> bool {
         let container = spec.full_name.split('|').next().unwrap_or_default();
         let grants = |rule: &CommandRule| {
@@ -381,12 +387,12 @@ impl Selector {
         self.rules.iter().any(grants)
     }
 
-    /// Whether it allows every key.
+    /// Returns whether the selector grants full access to every key.
     pub fn allows_all_keys(&self) -> bool {
         self.all_keys
     }
 
-    /// Whether it allows this use of every key.
+    /// Returns whether the selector allows the access described by `flags` on every key.
     pub fn allows_every_key(&self, flags: KeyFlags) -> bool {
         self.all_keys
             || self.patterns.iter().any(|KeyPattern { pattern, access }| {
@@ -394,7 +400,7 @@ impl Selector {
             })
     }
 
-    /// Whether it allows what a command does with a key.
+    /// Returns whether the selector allows the access described by `flags` on `key`.
     pub fn allows_key(&self, key: &[u8], flags: KeyFlags) -> bool {
         self.all_keys
             || self
@@ -403,9 +409,11 @@ impl Selector {
                 .any(|pattern| pattern.access.covers(flags) && pattern.pattern.matches(key))
     }
 
-    /// Whether one pattern allows that with every key that has this prefix.
+    /// Returns whether a single pattern allows the access described by `flags` on every key that
+    /// starts with `prefix`.
     pub fn allows_prefix(&self, prefix: &[u8], flags: KeyFlags) -> bool {
-        // The second key shows that the last `*` is neither escaped nor in brackets.
+        // Also match a longer key, which proves that the pattern's trailing `*` is neither escaped
+        // nor inside brackets.
         let longer = [prefix, b"\0\0"].concat();
         self.all_keys
             || self.patterns.iter().any(|KeyPattern { pattern, access }| {
@@ -416,7 +424,8 @@ impl Selector {
             })
     }
 
-    /// Whether it allows a channel. A pattern is allowed only if a rule has the same one.
+    /// Returns whether the selector allows a channel. A channel pattern is allowed only if a rule
+    /// contains the identical pattern.
     pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         let allows = |rule: &Pattern| match is_pattern {
             true => rule.text() == name,
@@ -425,7 +434,7 @@ impl Selector {
         self.all_channels || self.channels.iter().any(allows)
     }
 
-    /// The rules on commands, as `ACL GETUSER` shows them.
+    /// Formats the command rules for `ACL GETUSER`.
     pub fn describe_commands(&self) -> Vec<u8> {
         let mut text = if self.begins_with_all { b"+@all".to_vec() } else { b"-@all".to_vec() };
         for rule in &self.rules {
@@ -438,7 +447,7 @@ impl Selector {
         text
     }
 
-    /// The rules on keys, as `ACL GETUSER` shows them.
+    /// Formats the key rules for `ACL GETUSER`.
     pub fn describe_keys(&self) -> Vec<u8> {
         if self.all_keys {
             return b"~*".to_vec();
@@ -449,7 +458,7 @@ impl Selector {
         texts.collect::<Vec<_>>().join(&b' ')
     }
 
-    /// The rules on channels, as `ACL GETUSER` shows them.
+    /// Formats the channel rules for `ACL GETUSER`.
     pub fn describe_channels(&self) -> Vec<u8> {
         if self.all_channels {
             return b"&*".to_vec();
@@ -458,7 +467,7 @@ impl Selector {
         texts.collect::<Vec<_>>().join(&b' ')
     }
 
-    /// All rules, as `ACL LIST` shows them and a file keeps them.
+    /// Formats all rules as they appear in `ACL LIST` and in ACL files.
     pub fn describe(&self) -> Vec<u8> {
         let mut parts = vec![self.describe_keys()];
         if !self.all_channels {
@@ -481,7 +490,7 @@ fn parse(pattern: &[u8]) -> Result<Pattern, RuleError> {
     Pattern::of_client(pattern).map_err(|glob::TooComplex| RuleError::Cost)
 }
 
-/// Splits `%RW~pattern` into access and pattern; `rest` is without the percent sign.
+/// Splits a `%RW~pattern` rule into its access mode and pattern. `rest` is the text after the `%`.
 fn split_access(rest: &[u8]) -> Option<(Access, &[u8])> {
     let tilde = rest.iter().position(|byte| *byte == b'~')?;
     let access = match rest[..tilde].to_ascii_uppercase().as_slice() {
@@ -493,7 +502,7 @@ fn split_access(rest: &[u8]) -> Option<(Access, &[u8])> {
     Some((access, &rest[tilde + 1..]))
 }
 
-/// Whether a name or a pattern contains a separator of the file format.
+/// Returns whether a name or pattern contains whitespace or NUL, which are separators in ACL files.
 pub fn has_spaces(text: &[u8]) -> bool {
     text.iter().any(|byte| matches!(byte, 0 | b' ' | b'\t'..=b'\r'))
 }

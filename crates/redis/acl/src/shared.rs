@@ -1,5 +1,8 @@
-//! Cluster-wide users. Each hides the node's own user of that name, which is kept for the node's
-//! files, and for the time when the cluster no longer defines that name.
+//! Cluster-wide users.
+//!
+//! A cluster-wide user shadows the node's local user of the same name. The local user is kept so
+//! that it can be written to the node's files, and restored if the cluster stops defining that
+//! name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,7 +12,8 @@ use super::password::PasswordDigest;
 use super::store::{AclStore, DEFAULT, UserSet};
 use super::user::{User, UserId, check_name, lossy};
 
-/// `None` stands for a user that does not exist.
+/// The cluster-wide and node-local definitions of one username. `None` means that the user does not
+/// exist in that layer.
 #[derive(Clone, Debug)]
 pub(super) struct Layers {
     pub shared: Option<Arc<User>>,
@@ -24,7 +28,7 @@ pub enum Basis {
     Existing(Arc<User>),
 }
 
-/// What has happened to the cluster's entry for a name.
+/// How the cluster's definition of a user has changed.
 pub enum Update {
     Unchanged,
     /// The user has new rules, and keeps its connections.
@@ -37,13 +41,14 @@ pub enum Update {
 /// Which users a node writes to its files.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Saved {
-    /// Its own ones, even if the cluster hides them.
+    /// The node's local users, including those shadowed by cluster-wide users.
     Own,
     InForce,
 }
 
 impl UserSet {
-    /// Lets cluster-wide users hide those of a set that was read from a file.
+    /// Overlays the cluster-wide users from `before` on this set, which has just been loaded from a
+    /// file.
     pub(super) fn cover(&mut self, before: &UserSet) {
         for (name, Layers { shared, .. }) in &before.shared {
             let own = self.put(name, shared.clone());
@@ -52,7 +57,7 @@ impl UserSet {
         self.admit_only(before.admitted.clone());
     }
 
-    /// Hides the node's own users that are not in the list.
+    /// Hides the node's local users that are not listed in `admitted`.
     fn admit_only(&mut self, admitted: Option<BTreeSet<String>>) {
         self.admitted = admitted;
         let own = self.by_name.keys().filter(|name| !self.shared.contains_key(*name));
@@ -67,12 +72,12 @@ impl UserSet {
         name == DEFAULT || self.admitted.as_ref().is_none_or(is_in)
     }
 
-    /// A user of the node, even if a cluster-wide one hides it.
+    /// Returns the node's local user with this name, even if a cluster-wide user shadows it.
     pub(super) fn own(&self, name: &[u8]) -> Option<&Arc<User>> {
         self.shared.get(name).map_or(self.by_name.get(name), |layers| layers.own.as_ref())
     }
 
-    /// Returns the user that had the name.
+    /// Sets or removes the effective user for `name`, and returns the previous one.
     fn put(&mut self, name: &[u8], user: Option<Arc<User>>) -> Option<Arc<User>> {
         match user {
             Some(user) => self.by_name.insert(name.into(), user),
@@ -82,7 +87,8 @@ impl UserSet {
 }
 
 impl AclStore {
-    /// The user that results from a client's rules. The store does not change.
+    /// Returns the user that would result from applying a client's rules, without changing the
+    /// store.
     pub fn draft<R: AsRef<[u8]>>(
         &self,
         name: &[u8],
@@ -94,13 +100,14 @@ impl AclStore {
             Basis::New => self.new_user(name),
             Basis::Existing(user) => User::clone(&user),
         };
-        // A stored line does not say what `reset` grants.
+        // A stored definition does not record whether `reset` grants all channels, so use the
+        // current setting.
         user.starts_with_channels = self.grants_channels();
         user.apply_of_client(rules, self.commands)?;
         Ok(user)
     }
 
-    /// The user that a line of `ACL LIST` describes.
+    /// Parses a cluster-wide user from a line in `ACL LIST` format.
     pub fn parse_shared(&self, name: &str, line: &str) -> Result<User, SetUserError> {
         let rules: Vec<&str> = line.split(' ').skip(2).collect();
         let mut user = User::powerless(name.as_bytes());
@@ -108,12 +115,14 @@ impl AclStore {
         Ok(user)
     }
 
-    /// Puts the cluster's users in force, in one step. `entries` has all names that the cluster defines.
-    /// Other names get the node's own user, unless there is a list `admitted` that lacks them.
+    /// Atomically applies the cluster-wide users. `entries` must contain every name that the
+    /// cluster defines. Any other name falls back to the node's local user, unless `admitted` is
+    /// given and omits it.
     pub fn set_shared(&self, entries: BTreeMap<&[u8], Update>, admitted: Option<BTreeSet<String>>) {
         self.change(|users| {
             if users.admitted != admitted {
-                // Users with an entry are hidden by that entry, and keep their connections.
+                // Register the cluster's names first, so that `admit_only` does not remove those
+                // users and close their connections.
                 for name in entries.keys() {
                     let own = users.own(name).cloned();
                     users.shared.entry((*name).into()).or_insert(Layers { shared: None, own });
@@ -150,12 +159,13 @@ impl AclStore {
         users.shared.insert(name.into(), Layers { shared, own });
     }
 
-    /// Whether the cluster defines the user `default`.
+    /// Returns whether the cluster defines the `default` user.
     pub fn is_default_shared(&self) -> bool {
         self.read(|users| users.shared.contains_key(DEFAULT))
     }
 
-    /// The names of the node's own users that the cluster has deleted, or defines with other rules.
+    /// Returns the names of local users that the cluster has deleted or defines with different
+    /// rules.
     pub fn overridden(&self) -> Vec<String> {
         let line = |user: &Option<Arc<User>>| user.as_deref().map(User::line);
         self.read(|users| {
@@ -165,12 +175,12 @@ impl AclStore {
         })
     }
 
-    /// As [`lines`](AclStore::lines), for the node's files.
+    /// Like [`lines`](AclStore::lines), but returns the users that are written to the node's files.
     pub fn saved_lines(&self, saved: Saved) -> Vec<Vec<u8>> {
         self.saved(saved).users().map(User::line).collect()
     }
 
-    /// Whether this is the only password of the user `default`.
+    /// Returns whether `password` is the only password of the `default` user.
     pub fn is_default_password(&self, saved: Saved, password: &[u8]) -> bool {
         let only = PasswordDigest::of(password).to_string();
         let users = self.saved(saved);
@@ -187,7 +197,8 @@ impl AclStore {
         users
     }
 
-    /// Keeps the id of an existing user, so that its connections stay open.
+    /// Sets or removes a user, reusing the id of any existing user with that name so that its
+    /// connections stay open.
     fn put_with_id(&self, users: &mut UserSet, name: &[u8], mut user: Option<Arc<User>>) {
         if let Some(user) = &mut user {
             let known = users.by_name.get(name).map(|known| known.id);
@@ -198,7 +209,7 @@ impl AclStore {
 }
 
 impl User {
-    /// A user that cannot log in and may do nothing. The store assigns its id.
+    /// Creates a user that cannot log in and has no permissions. The store assigns its id later.
     fn powerless(name: &[u8]) -> User {
         User::new(UserId(0), name)
     }

@@ -1,4 +1,4 @@
-//! The users, shared between threads, and the logins of connections.
+//! The thread-safe store of users, and the login state of connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,18 +18,18 @@ use crate::spec::CommandList;
 
 pub(super) const DEFAULT: &[u8] = b"default";
 
-/// The users by name; there is always one named `default`.
+/// A set of users indexed by name. The store's set always contains `default`.
 #[derive(Clone, Debug)]
 pub struct UserSet {
     pub(super) by_name: BTreeMap<Box<[u8]>, Arc<User>>,
-    /// The names that the cluster defines.
+    /// The usernames that the cluster defines, with the local users that they shadow.
     pub(super) shared: SharedUsers,
-    /// The node's own users that the cluster admits; `None` admits all.
+    /// The names of the local users that the cluster allows, or `None` to allow all.
     pub(super) admitted: Option<BTreeSet<String>>,
 }
 
 impl UserSet {
-    /// For users that are read from a file.
+    /// Creates a set with no users, to be filled from a file.
     pub(super) fn empty() -> UserSet {
         UserSet { by_name: BTreeMap::new(), shared: SharedUsers::new(), admitted: None }
     }
@@ -38,7 +38,7 @@ impl UserSet {
         self.by_name.contains_key(name)
     }
 
-    /// Sets the only password of `default`. Creates the user if it is missing.
+    /// Makes `password` the only password of the `default` user, creating that user if necessary.
     pub(super) fn protect_default(&mut self, password: &[u8], commands: CommandList) {
         let known = self.by_name.get(DEFAULT).map(|user| User::clone(user));
         let mut user = known.unwrap_or_else(|| default_user(commands));
@@ -66,23 +66,25 @@ impl UserSet {
 
 #[derive(Debug)]
 pub struct AclStore {
-    /// The commands that rules can name.
+    /// The commands that ACL rules can refer to.
     pub commands: CommandList,
     users: RwLock<UserSet>,
-    /// Incremented after every change of the users.
+    /// A counter that is incremented after every change to the users.
     generation: AtomicU64,
     next_id: AtomicU64,
-    /// Whether new users may use all channels: `acl-pubsub-default`.
+    /// Whether new users may use all channels, as set by `acl-pubsub-default`.
     grants_channels: AtomicBool,
     log: Mutex<AclLog>,
-    /// The addresses from which logins have failed lately.
+    /// Recent failed logins by address, used to throttle password guessing.
     pub failed_logins: FailedLogins,
-    /// Checked in place of an unknown user, so that its login takes as long.
+    /// A dummy user whose password is checked when the username is unknown, so that timing does not
+    /// reveal which users exist.
     nobody: User,
     writing: Mutex<()>,
 }
 
-/// A wrong name or password, or a disabled user. The text is the whole reply.
+/// The error for a wrong username or password, or a disabled user. Its message is the complete
+/// error reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WrongPassword;
 
@@ -94,7 +96,8 @@ impl fmt::Display for WrongPassword {
 
 impl std::error::Error for WrongPassword {}
 
-/// `default` cannot be deleted. The text follows `ERR ` in the reply.
+/// The error for an attempt to delete the `default` user. The reply is its message prefixed with
+/// `ERR `.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeleteDefaultError;
 
@@ -107,7 +110,7 @@ impl fmt::Display for DeleteDefaultError {
 impl std::error::Error for DeleteDefaultError {}
 
 impl AclStore {
-    /// Has only the user `default`, who may do everything and needs no password.
+    /// Creates a store that contains only the `default` user, with all permissions and no password.
     pub fn new(commands: CommandList) -> AclStore {
         let mut users = UserSet::empty();
         users.insert(default_user(commands));
@@ -129,8 +132,8 @@ impl AclStore {
         self.grants_channels.store(channels == ChannelsOfNewUsers::All, Ordering::Relaxed);
     }
 
-    /// Locked while users are written to a file, from before they are read. Otherwise an older
-    /// state could replace a newer one.
+    /// Acquires the lock that serializes saving users to a file. Take it before reading the users,
+    /// or an older state could overwrite a newer one.
     pub fn writing(&self) -> MutexGuard<'_, ()> {
         self.writing.lock()
     }
@@ -144,7 +147,7 @@ impl AclStore {
         self.read(|users| users.by_name.get(name).cloned())
     }
 
-    /// The names of the users, in order: `ACL USERS`.
+    /// Returns the sorted usernames, for `ACL USERS`.
     pub fn names(&self) -> Vec<Box<[u8]>> {
         self.read(|users| users.by_name.keys().cloned().collect())
     }
@@ -153,12 +156,12 @@ impl AclStore {
         self.read(|users| users.by_name.values().cloned().collect())
     }
 
-    /// A line for each user, in the order of their names: `ACL LIST`.
+    /// Returns the definition of each user, sorted by name, for `ACL LIST`.
     pub fn lines(&self) -> Vec<Vec<u8>> {
         self.all().iter().map(|user| user.line()).collect()
     }
 
-    /// `ACL SETUSER`: applies all rules, or none.
+    /// Atomically applies `rules` to a user, creating the user if necessary, as `ACL SETUSER` does.
     pub fn set_user<R: AsRef<[u8]>>(&self, name: &[u8], rules: &[R]) -> Result<(), SetUserError> {
         check_name(name)?;
         self.change(|users| {
@@ -172,7 +175,8 @@ impl AclStore {
         })
     }
 
-    /// Applies the setting `requirepass`: the only password of `default`, or none.
+    /// Applies `requirepass` by making `password` the only password of the `default` user. With
+    /// `None`, no password is required.
     pub fn set_default_password(&self, password: Option<&[u8]>) {
         let rules: [Vec<u8>; 2] = match password {
             Some(password) => [b"resetpass".to_vec(), [b">", password].concat()],
@@ -187,7 +191,7 @@ impl AclStore {
         });
     }
 
-    /// `ACL DELUSER`: returns the number of deleted users.
+    /// Deletes users for `ACL DELUSER`, and returns how many were deleted.
     pub fn delete_users<N: AsRef<[u8]>>(&self, names: &[N]) -> Result<usize, DeleteDefaultError> {
         if names.iter().any(|name| name.as_ref() == DEFAULT) {
             return Err(DeleteDefaultError);
@@ -198,8 +202,8 @@ impl AclStore {
         }))
     }
 
-    /// `ACL LOAD`: replaces all users. Connections stay with the user of the same name. Creates
-    /// `default` if it is missing. Cluster-wide users stay.
+    /// Replaces all local users for `ACL LOAD`, creating `default` if it is missing. Connections
+    /// switch to the new user of the same name, and cluster-wide users are unaffected.
     pub fn replace(&self, mut set: UserSet) {
         if !set.contains(DEFAULT) {
             set.insert(default_user(self.commands));
@@ -214,12 +218,13 @@ impl AclStore {
         });
     }
 
-    /// Logs in. Takes as long for an unknown user.
+    /// Authenticates a user by password. An unknown username takes as long to reject as a wrong
+    /// password.
     pub fn authenticate(&self, name: &[u8], password: &[u8]) -> Result<Login, WrongPassword> {
         self.log_in(name, PasswordDigest::of(password))
     }
 
-    /// As [`authenticate`](AclStore::authenticate), with the digest of the password.
+    /// Like [`authenticate`](AclStore::authenticate), but takes the digest of the password.
     pub fn log_in(&self, name: &[u8], digest: PasswordDigest) -> Result<Login, WrongPassword> {
         let generation = self.generation();
         let user = self.get(name);
@@ -232,13 +237,13 @@ impl AclStore {
         }
     }
 
-    /// The login of a user whose password another node has checked.
+    /// Creates a login for a user whose password has already been verified by another node.
     pub fn login_verified(&self, name: &[u8]) -> Option<Login> {
         let generation = self.generation();
         Some(Login { user: self.get(name)?, generation, password: None })
     }
 
-    /// The user `default`, as whom every connection begins.
+    /// Returns a login for the `default` user, which every connection starts with.
     pub fn default_login(&self) -> Login {
         let generation = self.generation();
         let user = self.get(DEFAULT).expect("there is always a default");
@@ -269,8 +274,8 @@ impl AclStore {
         look(&self.users.read())
     }
 
-    /// Increments the generation after the change and before the unlock. So a reader that sees the
-    /// new generation also sees the change.
+    /// Modifies the users under the write lock. The generation is incremented after the change and
+    /// before unlocking, so that a reader that sees the new generation also sees the change.
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut UserSet) -> T) -> T {
         let mut users = self.users.write();
         let outcome = change(&mut users);
@@ -291,13 +296,13 @@ fn default_user(commands: CommandList) -> User {
 pub struct Login {
     user: Arc<User>,
     generation: u64,
-    /// The password that the client has sent.
+    /// The digest of the password that the client authenticated with.
     password: Option<PasswordDigest>,
 }
 
 impl Login {
-    /// The current user; `None` if it was deleted, and the connection must be closed. Costs one
-    /// atomic read unless users have changed.
+    /// Returns the current version of the user, or `None` if it was deleted and the connection must
+    /// be closed. This costs one atomic read unless the users have changed.
     #[inline]
     pub fn user(&mut self, store: &AclStore) -> Option<&Arc<User>> {
         if self.generation != store.generation() && !self.renew(store) {
@@ -306,12 +311,13 @@ impl Login {
         Some(&self.user)
     }
 
-    /// The user as it was last seen.
+    /// Returns the cached user without checking for changes.
     pub fn last_seen(&self) -> &Arc<User> {
         &self.user
     }
 
-    /// Whether both logins are of one user. A user that was deleted and created again is another one.
+    /// Returns whether both logins belong to the same user. A user that was deleted and recreated
+    /// counts as a different one.
     pub fn has_same_user(&self, other: &Login) -> bool {
         self.user.id == other.user.id && self.user.name() == other.user.name()
     }
@@ -320,7 +326,7 @@ impl Login {
         self.password.as_ref()
     }
 
-    /// Whether the user, as it was last seen, still accepts the password of this login.
+    /// Returns whether the cached user still accepts the password of this login.
     pub fn has_valid_password(&self) -> bool {
         self.user.needs_no_password()
             || self.password.as_ref().is_some_and(|digest| self.user.has_password(digest))
@@ -337,8 +343,8 @@ impl Login {
         }
     }
 
-    /// Whether a connection may run commands without a login: `default` is enabled and needs no
-    /// password.
+    /// Returns whether the connection may run commands without authenticating, which requires
+    /// `default` to be enabled and have no password.
     pub fn needs_no_authentication(&self) -> bool {
         self.user.is_enabled() && self.user.needs_no_password()
     }

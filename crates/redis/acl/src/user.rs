@@ -1,4 +1,4 @@
-//! One user: whether it may log in, with which passwords, and its selectors.
+//! A single ACL user: its enabled state, passwords and selectors.
 
 use aryavarth_types::glob::SHORT_STEPS;
 
@@ -7,56 +7,57 @@ use super::password::PasswordDigest;
 use super::selector::Selector;
 use crate::spec::CommandList;
 
-/// A worker compares a key or a channel of this length with all patterns of a user in about a millisecond.
+/// Key or channel length, in bytes, used to limit the cost of a user's patterns. Matching a name
+/// this long against all of them should take about a millisecond at most.
 const LONG_NAME: usize = 1024;
 
 /// Distinguishes users that had the same name at different times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct UserId(pub(super) u64);
 
-/// A user. It never changes once others can see it.
+/// An ACL user. It is immutable once it has been published in the store.
 #[derive(Clone, Debug)]
 pub struct User {
     pub(super) id: UserId,
     name: Box<[u8]>,
     enabled: bool,
-    /// Any password will do.
+    /// Whether any password is accepted (`nopass`).
     no_password: bool,
     sanitizes_payload: bool,
     passwords: Vec<PasswordDigest>,
     root: Selector,
     selectors: Vec<Selector>,
-    /// Whether it may use all channels unless a rule says otherwise: `acl-pubsub-default`.
+    /// Whether the user's selectors initially allow all channels, as set by `acl-pubsub-default`.
     pub(super) starts_with_channels: bool,
-    /// Whether the root selector allows everything. Checked first.
+    /// Whether the root selector allows everything, which is the fast path of permission checks.
     unrestricted: bool,
     /// Whether every command that the user may run may open every key.
     opens_all_keys: bool,
 }
 
-/// The fields of `ACL GETUSER`.
+/// The fields of an `ACL GETUSER` reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserDescription {
-    /// `on` or `off`, `nopass`, ...
+    /// The user's flags, such as `on`, `off` and `nopass`.
     pub flags: Vec<&'static str>,
-    /// The digests, in hexadecimal.
+    /// The password digests, in hexadecimal.
     pub passwords: Vec<String>,
-    /// The rules at the root.
+    /// The rules of the root selector.
     pub root: SelectorDescription,
-    /// Those in parentheses.
+    /// The additional selectors, which are written in parentheses.
     pub selectors: Vec<SelectorDescription>,
 }
 
-/// The rules of a selector, as they would be given.
+/// The rules of a selector, formatted in ACL rule syntax.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SelectorDescription {
-    /// `-@all +get`
+    /// The command rules, such as `-@all +get`.
     pub commands: Vec<u8>,
-    /// `~a* %R~b*`
+    /// The key patterns, such as `~a* %R~b*`.
     pub keys: Vec<u8>,
-    /// `&news`
+    /// The channel patterns, such as `&news`.
     pub channels: Vec<u8>,
-    /// `db=0,2`. `None` for all databases.
+    /// The database rule, such as `db=0,2`, or `None` if all databases are allowed.
     pub databases: Option<Vec<u8>>,
 }
 
@@ -72,7 +73,7 @@ impl From<&Selector> for SelectorDescription {
 }
 
 impl User {
-    /// A user that may do nothing and cannot log in.
+    /// Creates a disabled user with no permissions.
     pub(super) fn new(id: UserId, name: &[u8]) -> User {
         User {
             id,
@@ -89,7 +90,7 @@ impl User {
         }
     }
 
-    /// The same user, whose selectors begin with all channels.
+    /// Makes the user's selectors start out with access to all channels.
     pub(super) fn with_channels(mut self) -> User {
         self.starts_with_channels = true;
         self.root = self.new_selector();
@@ -108,7 +109,7 @@ impl User {
         &self.name
     }
 
-    /// Whether the user can log in. Existing connections go on.
+    /// Returns whether the user can log in. Disabling a user does not affect existing connections.
     pub fn is_enabled(&self) -> bool {
         self.enabled
     }
@@ -127,12 +128,13 @@ impl User {
         self.opens_all_keys
     }
 
-    /// The root first.
+    /// Returns all selectors, starting with the root selector.
     pub(super) fn all_selectors(&self) -> impl Iterator<Item = &Selector> {
         std::iter::once(&self.root).chain(&self.selectors)
     }
 
-    /// Compares with all passwords, and with one that no user has, so that the time shows nothing.
+    /// Returns whether `digest` matches one of the user's passwords. To avoid timing leaks, it
+    /// always compares against all of them and against a dummy.
     pub(super) fn has_password(&self, digest: &PasswordDigest) -> bool {
         let mut found = PasswordDigest::NOBODYS.matches(digest);
         for password in &self.passwords {
@@ -141,7 +143,8 @@ impl User {
         found.into()
     }
 
-    /// Applies rules in order. `commands` are those that rules can name. After an error, drop the user.
+    /// Applies `rules` in order, resolving command names in `commands`. After an error, the user
+    /// may be partially modified and must be discarded.
     pub(super) fn apply_all<R: AsRef<[u8]>>(
         &mut self,
         rules: &[R],
@@ -150,15 +153,16 @@ impl User {
         self.apply_checked(rules, commands, |_| Ok(()))
     }
 
-    /// As [`apply_all`](User::apply_all), and limits the cost of the patterns. A user from a file may be above
-    /// the limit already, and can still be changed.
+    /// Like [`apply_all`](User::apply_all), but also limits the matching cost of the patterns. A
+    /// user from a file that already exceeds the limit can still be changed, as long as its cost
+    /// does not grow.
     pub(super) fn apply_of_client<R: AsRef<[u8]>>(
         &mut self,
         rules: &[R],
         commands: CommandList,
     ) -> Result<(), SetUserError> {
         let most = self.steps().max(SHORT_STEPS);
-        // A check after each rule also bounds the searches for duplicate patterns.
+        // Checking after every rule also bounds the time spent searching for duplicate patterns.
         let check = |user: &User| if user.steps() <= most { Ok(()) } else { Err(RuleError::Cost) };
         self.apply_checked(rules, commands, check)
     }
@@ -179,7 +183,7 @@ impl User {
         Ok(())
     }
 
-    /// The steps in which a long name is compared with all patterns.
+    /// Returns the cost, in steps, of matching a long name against all of the user's patterns.
     fn steps(&self) -> usize {
         self.all_selectors().map(|it| it.steps(LONG_NAME)).sum()
     }
@@ -253,7 +257,8 @@ impl User {
         }
     }
 
-    /// The line of `ACL LIST` and of a file: `user NAME rules...`, without its end.
+    /// Formats the user as `user NAME rules...` for `ACL LIST` and ACL files, without a trailing
+    /// newline.
     pub fn line(&self) -> Vec<u8> {
         let mut parts = vec![b"user".to_vec(), self.name.to_vec()];
         parts.extend(self.flags().into_iter().map(|flag| flag.as_bytes().to_vec()));
@@ -290,7 +295,7 @@ fn merge_selectors<R: AsRef<[u8]>>(rules: &[R]) -> Result<Vec<Vec<u8>>, SetUserE
     }
 }
 
-/// For messages.
+/// Checks that a username is not too long and contains no whitespace or NUL.
 pub(super) fn check_name(name: &[u8]) -> Result<(), SetUserError> {
     match name {
         _ if name.len() > super::error::LONGEST_NAME => Err(SetUserError::LongName),

@@ -1,4 +1,4 @@
-//! Bits of strings: `SETBIT GETBIT BITCOUNT BITPOS BITOP`, and `BITFIELD` for integers in them.
+//! Bit operations on strings: `SETBIT`, `GETBIT`, `BITCOUNT`, `BITPOS`, `BITOP` and `BITFIELD`.
 
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_acl::spec::flags::KeyFlags;
@@ -154,7 +154,7 @@ fn setbit(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 
 /// `GETBIT key offset`
 fn getbit(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    // Beyond what may be written there is nothing, which is an answer.
+    // An offset beyond `max-value-length` cannot be written, but reading it is valid and yields 0.
     let most = cx.config().hot().max_argument_length();
     let offset = bits::parse_offset(&args[2], most).map_err(CommandError::because)?;
     let place = (offset / 8) as usize;
@@ -220,7 +220,7 @@ fn bitop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
         most = most.max(length);
     }
     let places = operation.without_repetitions(&places);
-    // An empty result writes nothing if the target does not exist.
+    // An empty result needs no size check, because it at most removes the target.
     if most > 0 {
         cx.limits().check(target, most)?;
     }
@@ -238,7 +238,8 @@ fn bitop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     Ok(())
 }
 
-/// Combines the strings at `keys`. `places` has the place of each operand among them.
+/// Applies a bitwise operation to the strings at `keys`. `places` gives each operand's index into
+/// `keys`.
 fn combine(
     cx: &mut Context<'_, '_>,
     operation: Operation,
@@ -283,7 +284,7 @@ fn bitfield_ro(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     read_steps(cx, &args[1], &steps, reply)
 }
 
-/// A `BITFIELD` that only has `GET` operations does not write.
+/// Returns the key flags for a `BITFIELD` call, which is read-only if all its operations are `GET`.
 fn bitfield_flags(args: &dyn Arguments) -> KeyFlags {
     let mut index = 2;
     while index < args.count() {
@@ -308,7 +309,8 @@ fn parse_steps(
     within_longest(cx, |longest| bitfield::parse(&words, longest, access))
 }
 
-/// Parses offsets for a value of the maximum length. Redis has no `max-value-length`.
+/// Parses bit offsets against the maximum value length. An offset that only `max-value-length`
+/// forbids yields a limit error, because Redis has no such setting.
 fn within_longest<T, E: std::fmt::Display>(
     cx: &Context<'_, '_>,
     parse: impl Fn(usize) -> Result<T, E>,

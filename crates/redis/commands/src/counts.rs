@@ -4,7 +4,7 @@ use aryavarth_keyspace::error::CommandError;
 use aryavarth_resp::Args;
 use aryavarth_types::integer;
 
-/// Parses a number that is not negative. `refusal` is the error for any other word.
+/// Parses a non-negative integer, failing with the message `refusal` for any other argument.
 pub fn parse_count(word: &[u8], refusal: &'static str) -> Result<usize, CommandError> {
     let count = integer::parse_i64(word).and_then(|count| usize::try_from(count).ok());
     count.ok_or(CommandError::text(refusal))
@@ -18,7 +18,7 @@ pub fn parse_positive(word: &[u8], refusal: &'static str) -> Result<usize, Comma
     }
 }
 
-/// Parses a limit; 0 means that there is none.
+/// Parses a non-negative limit, where 0 means unlimited.
 pub fn parse_limit(word: &[u8], refusal: &'static str) -> Result<usize, CommandError> {
     match parse_count(word, refusal)? {
         0 => Ok(usize::MAX),
@@ -26,7 +26,7 @@ pub fn parse_limit(word: &[u8], refusal: &'static str) -> Result<usize, CommandE
     }
 }
 
-/// Parses how many elements a command pops from one key, which may be 0.
+/// Parses the number of elements to pop from a key, which may be 0.
 pub fn parse_pop_count(word: &[u8]) -> Result<usize, CommandError> {
     parse_count(word, "ERR value is out of range, must be positive")
 }
@@ -39,7 +39,7 @@ pub fn parse_optional_pop_count(args: Args<'_>) -> Result<Option<usize>, Command
     args.get(2).map(parse_pop_count).transpose()
 }
 
-/// The arguments `numkeys key [key …] end [COUNT count]`.
+/// The parsed arguments of `LMPOP` and `ZMPOP`: `numkeys key [key …] end [COUNT count]`.
 pub struct Pops<'a, E> {
     pub keys: Vec<&'a [u8]>,
     pub end: E,
@@ -47,7 +47,8 @@ pub struct Pops<'a, E> {
 }
 
 impl<'a, E> Pops<'a, E> {
-    /// `args` begins with the number of keys. `parse_end` parses the argument with a number.
+    /// Parses the arguments, starting at `numkeys`. `parse_end` parses the end to pop from, given
+    /// its argument index.
     pub fn parse(
         args: Args<'a>,
         parse_end: fn(Args<'_>, usize) -> Result<E, CommandError>,

@@ -1,4 +1,4 @@
-//! The numbers of databases in arguments.
+//! Parses database indexes in command arguments.
 
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, parse_integer};
@@ -6,7 +6,7 @@ use aryavarth_topology::Database;
 
 pub const OUT_OF_RANGE: CommandError = CommandError::text("ERR DB index is out of range");
 
-/// Parses the number of a database.
+/// Parses a database index, and checks that clients may select it.
 pub fn parse(cx: &Context<'_, '_>, word: &[u8]) -> Result<Database, CommandError> {
     let number = parse_integer(word)?;
     if i32::try_from(number).is_err() {

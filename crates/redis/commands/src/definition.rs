@@ -1,5 +1,5 @@
-//! One command: the function that runs it, and what clients, access lists and the server know of
-//! it.
+//! Command definitions, which pair a handler with the metadata that clients, ACLs and the server
+//! need.
 //!
 //! ```text
 //!  Command::new("getdel", getdel)          its name, and the function below the list
@@ -8,8 +8,9 @@
 //!      .docs("Returns …", "6.2.0", "O(1)") shown by COMMAND DOCS
 //! ```
 //!
-//! Each family's file begins with its `COMMANDS`, a list of these. [`FAMILIES`](crate::FAMILIES) names all files.
-//! Commands of the same shape, such as `LPUSH` and `RPUSH`, begin with a function below that list.
+//! Each command file begins with a list of definitions named `COMMANDS`, and
+//! [`FAMILIES`](crate::FAMILIES) collects all these lists. Similar commands, such as `LPUSH` and
+//! `RPUSH`, share a constructor that is defined below the list.
 
 use std::ops::Deref;
 
@@ -20,14 +21,15 @@ use aryavarth_acl::spec::{Channels, KeyFlagsOf, Properties, RunsOn, Spec, Specia
 pub(crate) use aryavarth_keyspace::handles::context::Handler;
 use aryavarth_resp::Args;
 
-/// A command of a data type.
+/// The definition of a command that operates on a data type.
 pub type Command = Definition<Handler>;
 
-/// The commands of one file.
+/// A group of related commands that are defined in one file.
 pub struct Family<H: 'static> {
-    /// The group of Redis' documentation.
+    /// The name of the command group in the Redis documentation.
     pub group: &'static str,
-    /// The categories of commands that name none, containers excepted.
+    /// The default ACL categories for commands that declare none. Container commands do not inherit
+    /// them.
     pub categories: Categories,
     pub commands: &'static [Definition<H>],
 }
@@ -44,11 +46,11 @@ pub const fn family<H>(
 #[derive(Clone, Copy, Debug)]
 pub struct Definition<H: 'static> {
     pub spec: Spec,
-    /// `None` if it only has subcommands.
+    /// The command's handler, or `None` if it only has subcommands.
     pub run: Option<H>,
-    /// The categories of the command itself, in place of those of its family.
+    /// ACL categories that override those of the command's family.
     pub own_categories: Option<Categories>,
-    /// As declared: without numbers and categories.
+    /// The subcommands as they were declared, before numbers and ACL categories are assigned.
     pub declared_subcommands: &'static [Self],
 }
 
@@ -62,8 +64,8 @@ impl<H> Deref for Definition<H> {
 }
 
 impl<H: Copy> Definition<H> {
-    /// A command without arguments, keys, flags and documentation so far. A subcommand is named
-    /// with its container: `config|get`.
+    /// Starts a definition with no arguments, keys, flags or documentation. A subcommand's name
+    /// includes its container, as in `config|get`.
     pub const fn new(full_name: &'static str, run: H) -> Self {
         Self {
             spec: Spec::new(full_name),
@@ -73,7 +75,7 @@ impl<H: Copy> Definition<H> {
         }
     }
 
-    /// A command that only has subcommands.
+    /// Defines a container command, which has subcommands but no handler of its own.
     pub const fn container(name: &'static str, subcommands: &'static [Self]) -> Self {
         let spec = Spec::new(name);
         Self { spec, run: None, own_categories: None, declared_subcommands: subcommands }.arity(-2)
@@ -85,57 +87,62 @@ impl<H: Copy> Definition<H> {
         self
     }
 
-    /// Sets how many arguments there must be, the name included; if negative, at least so many.
+    /// Sets the required number of arguments, including the command name. A negative value `-n`
+    /// means at least `n`.
     pub const fn arity(mut self, arity: i32) -> Self {
         self.spec.arity = arity;
         self
     }
 
-    /// Adds flags by name, as `COMMAND INFO` writes them. An unknown name does not compile.
+    /// Adds flags, using the names that `COMMAND INFO` reports. An unknown name is a compile error.
     ///
-    /// | usual flags | the command |
+    /// | common flag | meaning |
     /// |---|---|
     /// | `write` | may change data |
-    /// | `readonly` | reads data and changes none |
-    /// | `denyoom` | may add data, so a full disk or `maxmemory` refuses it |
+    /// | `readonly` | reads data without changing it |
+    /// | `denyoom` | may add data, so it is rejected on a full disk or above `maxmemory` |
     /// | `fast` | runs in constant or logarithmic time |
     pub const fn flags(mut self, names: &str) -> Self {
         self.spec.flags = self.spec.flags.with(Flags::parse(names));
         self
     }
 
-    /// Sets the categories of access lists, in place of those of the family. `@read`, `@write`,
-    /// `@fast` and others follow from the flags.
+    /// Sets the ACL categories, overriding those of the family. Categories such as `@read`,
+    /// `@write` and `@fast` are derived from the flags.
     pub const fn categories(mut self, names: &str) -> Self {
         self.own_categories = Some(Categories::parse(names));
         self
     }
 
-    /// Argument `index` is a key. `flags` are those of Redis' key specifications, which decide on
-    /// permissions: one of `RO`, `RW`, `OW` (overwrites) and `RM` (removes); then `access` if the reply
-    /// shows content, and `update`, `insert` or `delete` for a write.
+    /// Declares that the argument at `index` is a key.
+    ///
+    /// `flags` are Redis key specification flags, which determine the required permissions. Give
+    /// one of `RO`, `RW`, `OW` (overwrite) or `RM` (remove), then `access` if the reply reveals the
+    /// value, and `update`, `insert` or `delete` for a write.
     pub const fn key(self, index: u8, flags: &str) -> Self {
         self.keys_in(index, 0, 1, flags)
     }
 
-    /// Every `step`-th argument from `first` on is a key. `last` is counted from `first`; if
-    /// negative, from the end, where -1 is the last argument.
+    /// Declares that every `step`-th argument starting at `first` is a key. `last` is relative to
+    /// `first`, or to the end if it is negative, with -1 meaning the last argument.
     pub const fn keys_in(self, first: u8, last: i32, step: u8, flags: &str) -> Self {
         let find = FindKeys::Range { last, step, limit: 0 };
         self.key_spec(Begin::Index(first), find, flags)
     }
 
-    /// Argument `count` says how many keys follow it, as in `EVAL` and `ZUNION`. Every `step`-th
-    /// argument is a key.
+    /// Declares that the argument at index `count` gives the number of keys that follow, `step`
+    /// arguments apart, as in `EVAL` and `ZUNION`.
     pub const fn counted_keys(self, count: u8, step: u8, flags: &str) -> Self {
         let find = FindKeys::Counted { first: 1, step };
         self.flags("movablekeys").key_spec(Begin::Index(count), find, flags)
     }
 
-    /// The keys follow the option `word`, which clients look for from argument `from` on. `find`
-    /// returns the number of the first one; the command must use the same function. Only the first
-    /// of `limit` equal parts of what follows are keys: `XREAD STREAMS key key id id` has a `limit`
-    /// of 2.
+    /// Declares keys that follow the keyword `word`, which clients search for starting at argument
+    /// `from`. `find` returns the index of the first key, and the handler must use the same
+    /// function.
+    ///
+    /// Only the first `1 / limit` of the remaining arguments are keys. For example,
+    /// `XREAD STREAMS key key id id` has a `limit` of 2.
     pub const fn keys_after(
         self,
         (word, from): (&'static str, i8),
@@ -147,7 +154,7 @@ impl<H: Copy> Definition<H> {
         self.flags("movablekeys").key_spec(Begin::After { word, from, find }, range, flags)
     }
 
-    /// As [`keys_after`](Self::keys_after), for a single key.
+    /// Like [`keys_after`](Self::keys_after), but declares a single key.
     pub const fn key_after(
         self,
         (word, from): (&'static str, i8),
@@ -158,8 +165,8 @@ impl<H: Copy> Definition<H> {
         self.flags("movablekeys").key_spec(Begin::After { word, from, find }, range, flags)
     }
 
-    /// A key that clients cannot find by a rule. `find` returns the number of its argument; the
-    /// command must use the same function.
+    /// Declares a key whose position cannot be described to clients by a rule. `find` returns its
+    /// argument index, and the handler must use the same function.
     pub const fn key_found_by(self, find: FindKey, flags: &str) -> Self {
         let range = FindKeys::Range { last: 0, step: 1, limit: 0 };
         self.flags("movablekeys").key_spec(Begin::Unknown(find), range, flags)
@@ -171,21 +178,21 @@ impl<H: Copy> Definition<H> {
         self
     }
 
-    /// Options decide what it does with its key. The flags given with the key are those of the
-    /// options that do most.
+    /// Sets a function that computes the key flags from the command's options. The flags declared
+    /// with the key must cover the options that need the most access.
     pub const fn key_flags_by(mut self, flags: KeyFlagsOf) -> Self {
         self.spec.key_flags = Some(flags);
         self
     }
 
-    /// Sets how clients of a cluster, and nodes that forward, deal with keys on several nodes. See
-    /// <https://redis.io/docs/latest/develop/reference/command-tips/>.
+    /// Sets the command tips, which tell cluster clients and forwarding nodes how to handle keys on
+    /// several nodes. See <https://redis.io/docs/latest/develop/reference/command-tips/>.
     pub const fn tips(mut self, tips: &'static [&'static str]) -> Self {
         self.spec.tips = tips;
         self
     }
 
-    /// Sets the summary, the version of Redis that introduced it, and how its time grows.
+    /// Sets the command's summary, the Redis version that introduced it, and its time complexity.
     pub const fn docs(
         mut self,
         summary: &'static str,
@@ -198,13 +205,13 @@ impl<H: Copy> Definition<H> {
         self
     }
 
-    /// Documents the arguments.
+    /// Describes the command's arguments for `COMMAND DOCS`.
     pub const fn arguments(mut self, arguments: &'static [Argument]) -> Self {
         self.spec.docs.arguments = arguments;
         self
     }
 
-    /// Documents the version that deprecated it, and what replaces it.
+    /// Documents the Redis version that deprecated the command, and its replacement.
     pub const fn deprecated(mut self, since: &'static str, instead: &'static str) -> Self {
         self.spec.docs.deprecated = Some((since, instead));
         self
@@ -234,75 +241,77 @@ impl<H: Copy> Definition<H> {
         self
     }
 
-    /// It names no keys and concerns all of them.
+    /// Marks a command that takes no key arguments and operates on the whole keyspace.
     pub const fn about_all_keys(mut self) -> Self {
         self.spec.is_about_all_keys = true;
         self
     }
 
-    /// It shows values of keys that it does not name, so its user needs permission to read all keys.
+    /// Marks a command that reveals the values of keys it does not name, so its user needs read
+    /// permission for all keys.
     pub const fn reads_all_values(mut self) -> Self {
         self.spec.all_values = Some(KeyFlags::ACCESS);
         self
     }
 
-    /// It can give any key a value, so its user needs permission to write all keys.
+    /// Marks a command that can write to any key, so its user needs write permission for all keys.
     pub const fn writes_all_values(mut self) -> Self {
         self.spec.all_values = Some(KeyFlags::UPDATE);
         self
     }
 
-    /// It names no keys and does the same on every node.
+    /// Marks a command that takes no keys and behaves identically on every node.
     pub const fn same_everywhere(mut self) -> Self {
         self.spec.is_same_everywhere = true;
         self
     }
 
-    /// It uses neither keys nor the state of its connection. With many arguments, it runs on another
-    /// thread.
+    /// Marks a command that uses neither keys nor connection state, so that it can run on another
+    /// thread when it has many arguments.
     pub const fn about_server(mut self) -> Self {
         self.spec.is_about_server = true;
         self
     }
 
-    /// `MULTI` does not queue it.
+    /// Marks a command that runs immediately inside `MULTI` instead of being queued.
     pub const fn in_multi(mut self) -> Self {
         self.spec.runs_in_multi = true;
         self
     }
 
-    /// It writes, and its reads count as hits and misses.
+    /// Marks a write command whose reads count as keyspace hits and misses.
     pub const fn hits(mut self) -> Self {
         self.spec.counts_hits = true;
         self
     }
 
-    /// See [`Spec::overwrites`].
+    /// Marks a command that overwrites its keys. See [`Spec::overwrites`].
     pub const fn overwrites(mut self) -> Self {
         self.spec.overwrites = true;
         self
     }
 
-    /// It only removes keys or parts of their values, so it works on a full disk even after other
-    /// commands without `denyoom` have used up their share of the reserve.
+    /// Marks a command that only removes keys or parts of values. It keeps working on a full disk,
+    /// even after other commands without `denyoom` have exhausted their share of the reserved
+    /// space.
     pub const fn only_removes(mut self) -> Self {
         self.spec.only_removes = true;
         self
     }
 
-    /// This argument names a field or a member, which a pipeline can prefetch.
+    /// Declares which argument names a field or member, so that it can be prefetched in a pipeline.
     pub const fn element(mut self, argument: u8) -> Self {
         self.spec.element = Some(argument);
         self
     }
 
-    /// It asks about keys without using them.
+    /// Marks a command that inspects keys without counting as an access for eviction.
     pub const fn unused(mut self) -> Self {
         self.spec.leaves_keys_unused = true;
         self
     }
 
-    /// It begins or ends subscriptions.
+    /// Marks a command that subscribes to or unsubscribes from channels.
     pub const fn subscribes(mut self) -> Self {
         self.spec.subscribes = true;
         self
@@ -314,7 +323,7 @@ impl<H: Copy> Definition<H> {
         self
     }
 
-    /// Whether there are subcommands.
+    /// Returns whether the command has subcommands.
     #[inline]
     pub const fn has_subcommands(&self) -> bool {
         !self.declared_subcommands.is_empty()

@@ -1,4 +1,5 @@
-//! What `HSCAN`, `SSCAN` and `ZSCAN` have in common: options, cursors and replies.
+//! The options, cursors and replies shared by `HSCAN`, `SSCAN` and `ZSCAN`. Elements are scanned in
+//! the order of the hashes of their names:
 //!
 //! ```text
 //!  hash of a name   0 ──────────────┬──────────────┬─────────── … ── 2³²
@@ -6,9 +7,10 @@
 //!                                   └ next call ───┘   a cursor is the hash of the next element
 //! ```
 //!
-//! So an element that exists from the first call to the last is returned exactly once, whatever
-//! else is added or removed. A collection that Redis would store in one piece is returned at once.
-//! Each page but the last has at least `COUNT` elements before `MATCH` is applied: clients rely on that.
+//! An element that exists throughout a scan is therefore returned exactly once, regardless of what
+//! else is added or removed. A collection for which Redis would use a compact encoding is returned
+//! in a single reply. Clients rely on every page but the last having at least `COUNT` elements
+//! before `MATCH` is applied.
 
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, parse_integer};
@@ -17,10 +19,11 @@ use aryavarth_keyspace::handles::page::{Extent, PageRequest, scan_position};
 use aryavarth_resp::{Args, CountedItems, Reply};
 use aryavarth_types::integer::Text;
 
-/// The default of `COUNT`, as in Redis.
+/// The default value of the `COUNT` option, as in Redis.
 const DEFAULT_COUNT: u64 = 10;
 
-/// The type whose elements a command returns. Two types have an option to leave out the values.
+/// The type of collection being scanned, which determines whether `NOVALUES` or `NOSCORES` is
+/// allowed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scanned {
     Hash,
@@ -31,7 +34,8 @@ pub(super) enum Scanned {
 /// One call of `HSCAN`, `SSCAN` or `ZSCAN`.
 pub(super) struct ElementScan<'a> {
     cursor: u64,
-    /// As in Redis, invalid options are an error only if the collection exists.
+    /// The result of parsing the options. As in Redis, an error is reported only if the collection
+    /// exists.
     options: Result<ScanOptions<'a>, CommandError>,
     matches: Matches,
 }
@@ -52,13 +56,13 @@ impl<'a> ElementScan<'a> {
         Ok(ElementScan { cursor, options, matches })
     }
 
-    /// The elements that the call needs. Only one if the options are invalid.
+    /// Returns the page to load, which is limited to one element if the options are invalid.
     pub(super) fn request(&self) -> PageRequest {
         let count = self.options.as_ref().map_or(1, |options| options.count);
         PageRequest { cursor: self.cursor, count: usize::try_from(count).unwrap_or(usize::MAX) }
     }
 
-    /// Begins the page of the call. `names` are those of the loaded elements. Fails if the options
+    /// Starts building the reply page from the `names` of the loaded elements. Fails if the options
     /// are invalid.
     pub(super) fn page<'r>(
         &self,
@@ -77,18 +81,20 @@ impl<'a> ElementScan<'a> {
     }
 }
 
-/// The arguments behind the cursor.
+/// The options that follow the cursor argument.
 #[derive(Clone, Copy, Debug)]
 struct ScanOptions<'a> {
     count: u64,
     pattern: Option<&'a [u8]>,
-    /// `NOVALUES` or `NOSCORES`: only the names are returned.
+    /// Whether only names are returned, as requested by `NOVALUES` or `NOSCORES`.
     is_without_values: bool,
 }
 
 impl<'a> ScanOptions<'a> {
+    /// Parses the options that follow the cursor.
+    ///
     /// # Errors
-    /// If an option is unknown or has no valid value.
+    /// Fails if an option is unknown or lacks a valid value.
     fn parse(args: Args<'a>, scanned: Scanned) -> Result<ScanOptions<'a>, CommandError> {
         let mut options =
             ScanOptions { count: DEFAULT_COUNT, pattern: None, is_without_values: false };
@@ -121,16 +127,16 @@ impl<'a> ScanOptions<'a> {
     }
 }
 
-/// Parses a cursor.
+/// Parses a scan cursor.
 ///
 /// # Errors
-/// If it is not a number.
+/// Fails if the cursor is not an unsigned 64-bit integer.
 pub(super) fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
     let number = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
     number.ok_or(CommandError::text("ERR invalid cursor"))
 }
 
-/// The elements that one call returns.
+/// The elements that one `HSCAN`, `SSCAN` or `ZSCAN` call returns.
 pub(super) struct Page<'r> {
     from: u64,
     /// The cursor of the next call. `None` on the last page.
@@ -141,19 +147,19 @@ pub(super) struct Page<'r> {
 }
 
 impl Page<'_> {
-    /// Whether the page contains the element with this name.
+    /// Returns whether the element `name` falls within this page and matches the pattern.
     pub(super) fn has(&self, name: &[u8]) -> bool {
         let is_all = self.from == 0 && self.next.is_none();
         (is_all || (self.from..self.next.unwrap_or(u64::MAX)).contains(&scan_position(name)))
             && self.matches.accept(name)
     }
 
-    /// Adds the name of an element.
+    /// Adds an element's name to the page.
     pub(super) fn add(&mut self, name: &[u8]) {
         self.found.add().bulk(name);
     }
 
-    /// Adds the value of the last element, unless only names are wanted.
+    /// Adds the value of the most recently added element, unless only names were requested.
     pub(super) fn add_value(&mut self, value: &[u8]) {
         if !self.is_without_values {
             self.found.add().bulk(value);
@@ -161,7 +167,8 @@ impl Page<'_> {
     }
 }
 
-/// Replies with the next cursor and the elements of a page. There is no page if the key does not exist.
+/// Replies with the next cursor and the elements of `page`, which is `None` if the key does not
+/// exist.
 pub(super) fn show_page(page: Option<Page<'_>>, reply: &mut Reply<'_>) {
     let next = page.as_ref().and_then(|page| page.next).unwrap_or(0);
     reply.array(2);

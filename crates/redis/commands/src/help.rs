@@ -1,4 +1,5 @@
-//! The replies of `CLIENT HELP` and similar commands: the syntax and the summary of each subcommand.
+//! Generates the replies to `CLIENT HELP` and similar commands, which list the syntax and summary
+//! of each subcommand.
 
 use aryavarth_acl::spec::{Spec, Special};
 use aryavarth_keyspace::error::CommandResult;
@@ -6,7 +7,7 @@ use aryavarth_resp::Reply;
 
 use crate::definition::Definition;
 
-/// Replies with the help of the container whose `HELP` subcommand is `spec`.
+/// Replies with the help text of a container command. `spec` describes its `HELP` subcommand.
 pub fn show<H>(spec: &Spec, subcommands: &[Definition<H>], reply: &mut Reply<'_>) -> CommandResult {
     let entry = |subcommand: &Definition<H>| {
         let arguments = subcommand.docs.arguments.iter();
@@ -20,7 +21,7 @@ pub fn show<H>(spec: &Spec, subcommands: &[Definition<H>], reply: &mut Reply<'_>
     Ok(())
 }
 
-/// Writes a heading, the syntax and the summary of each of `entries`, and those of `HELP`.
+/// Writes a help reply: a heading, then the syntax and summary of each entry and of `HELP` itself.
 pub fn write(reply: &mut Reply<'_>, container: &str, entries: &[(impl AsRef<str>, &str)]) {
     reply.array(2 * entries.len() + 3);
     reply.simple(&format!("{container} <subcommand> takes one of these forms:"));

@@ -1,7 +1,8 @@
-//! HyperLogLogs: strings that estimate how many different elements were added.
+//! Commands for HyperLogLogs, which are strings that estimate the number of distinct elements added
+//! to them.
 //!
-//! Redis caches an estimate in the value when `PFCOUNT` computes it. Here a read does not write, so
-//! only estimates that came with a value are used.
+//! Redis caches the estimate inside the value whenever `PFCOUNT` computes it. Reads never write
+//! here, so a cached estimate is used only if the value already came with one.
 
 use aryavarth::UnixMillis;
 use aryavarth_acl::spec::{Properties, arg};
@@ -64,14 +65,15 @@ pub(super) const COMMANDS: &[Command] = &[
     ),
 ];
 
-/// How many elements `PFSELFTEST` adds, and the largest deviation of their estimate, in percent:
-/// six standard deviations.
+/// Number of elements that `PFSELFTEST` adds. Its estimates may be off by `LARGEST_DEVIATION`
+/// percent, which is six standard deviations.
 const TESTED_ELEMENTS: u64 = 100_000;
 const LARGEST_DEVIATION: u64 = 5;
-/// Maximum number of elements whose registers are read one by one. More elements need most chunks.
+/// Maximum number of elements for which `PFADD` reads registers individually. More would touch most
+/// of the value's chunks anyway.
 const FEW_ELEMENTS: usize = 16;
 
-/// The HyperLogLog at `key`, and its deadline.
+/// Loads the HyperLogLog at `key`, together with its expiration time.
 fn load(
     cx: &mut Context<'_, '_>,
     key: &[u8],
@@ -89,7 +91,7 @@ fn store(
     cx.string(key).set(value.as_bytes(), expires_at, "pfadd")
 }
 
-/// `None` if the key does not exist.
+/// Reads the HyperLogLog header, or returns `None` if the key does not exist.
 fn header(string: &mut StringBytes<'_, '_, '_>) -> Result<Option<Header>, CommandError> {
     if !string.exists() {
         return Ok(None);
@@ -133,13 +135,14 @@ fn add_in_place(
         }
     }
     if is_changed {
-        // A Redis replica caches its own estimates, so it needs even an unchanged header.
+        // Write the header even if it is unchanged here, to invalidate any estimate that a Redis
+        // replica has cached.
         string.write(0, &header.outdated())?;
     }
     Ok(is_changed)
 }
 
-/// Adds elements to any HyperLogLog, or to a new one. Returns whether it has changed.
+/// Adds elements by loading the whole HyperLogLog, or creating one. Returns whether it has changed.
 fn add_to_whole(
     string: &mut StringBytes<'_, '_, '_>,
     elements: Args<'_>,
@@ -179,7 +182,8 @@ fn pfcount(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
     Ok(())
 }
 
-/// The registers of all `keys`, and whether one of them is dense.
+/// Merges the registers of all `keys`, and also returns whether any of them uses the dense
+/// encoding.
 fn merged(cx: &mut Context<'_, '_>, keys: Args<'_>) -> Result<(Registers, bool), CommandError> {
     let mut registers = Registers::default();
     let mut is_dense = false;
@@ -238,7 +242,8 @@ fn pfdebug(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
     Ok(())
 }
 
-/// `PFSELFTEST`: compares both forms of registers, and estimates with the truth.
+/// `PFSELFTEST`, which checks that the sparse and dense encodings agree and that estimates are
+/// close to the true count.
 fn pfselftest(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cx.compute(reply, |reply| {
         let mut value = HyperLogLog::default();

@@ -1,9 +1,10 @@
-//! Parses arguments that are fixed words, such as `LEFT`, `NX` and `ASYNC`.
+//! Parses keyword arguments, such as `LEFT`, `NX` and `ASYNC`.
 
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_resp::Args;
 
-/// The meaning of argument `number`. A word that is not among `choices` is a syntax error.
+/// Matches the argument at index `number` against `choices` and returns the associated value. Any
+/// other keyword is a syntax error.
 pub fn one_of<T: Copy>(
     args: Args<'_>,
     number: usize,
@@ -13,7 +14,8 @@ pub fn one_of<T: Copy>(
     found.map(|(_, meaning)| *meaning).ok_or(CommandError::Syntax)
 }
 
-/// Returns which of `flags` begin `args`, in any order, and the arguments that follow them.
+/// Parses the `flags` that appear, in any order, at the start of `args`. Returns which were present
+/// and the remaining arguments.
 pub fn leading_flags<'a, const N: usize>(
     args: Args<'a>,
     flags: [&str; N],
@@ -27,7 +29,7 @@ pub fn leading_flags<'a, const N: usize>(
     (given, args.from(first))
 }
 
-/// Whether `options` are `[ASYNC|SYNC]`.
+/// Returns whether `options` is empty or consists of just `ASYNC` or `SYNC`.
 pub fn is_flush_mode(options: Args<'_>) -> bool {
     options.is_empty() || (options.len() == 1 && (options.is(0, "ASYNC") || options.is(0, "SYNC")))
 }

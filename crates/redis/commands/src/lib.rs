@@ -1,11 +1,16 @@
-//! The commands of the data types, in a folder for each group of Redis' documentation.
+//! The Redis commands that operate on data types, organized by the command groups of the Redis
+//! documentation.
 //!
-//! A command gets a [`Context`](aryavarth_keyspace::Context), its arguments and the reply. It writes the reply, or
-//! returns an error. This crate depends on neither the server nor the write path, so a command cannot name a
+//! Each command is a function that receives a [`Context`](aryavarth_keyspace::Context), its
+//! arguments and a reply buffer, and either writes the reply or returns an error. `HDEL`, for
+//! example, asks the context for a handle to the hash, removes the fields, and replies with their
+//! count. The handle takes care of the storage format, replication and keyspace events.
+//!
+//! This crate depends on neither the server nor the write path, so a command cannot access a
 //! socket, a session or a write queue.
 //!
-//! To add a command, add an entry to the `COMMANDS` of its file, and a function below. A new file needs a row
-//! in [`FAMILIES`].
+//! To add a command, add an entry to the `COMMANDS` list of the relevant file, and write its
+//! handler below that list. A new file also needs an entry in [`FAMILIES`].
 
 #![allow(missing_docs, reason = "only the server uses this crate")]
 
@@ -38,7 +43,7 @@ use self::generic::{dump, expiry, keyspace, object, random_key, rename, scan, so
 use self::list::{items, lpos, moves};
 use self::string::{bounded, compare, counters, lcs, substrings, whole};
 
-/// Lists of commands, such as those of `COMMAND` and `ACL CAT`, are in this order.
+/// All families of data type commands, in the order in which `COMMAND` and `ACL CAT` list them.
 pub const FAMILIES: &[Family<Handler>] = &[
     family("string", "string", whole::COMMANDS),
     family("string", "string", substrings::COMMANDS),

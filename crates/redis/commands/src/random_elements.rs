@@ -1,19 +1,21 @@
-//! What `HRANDFIELD`, `SRANDMEMBER`, `ZRANDMEMBER` and `SPOP` have in common.
+//! Parses the `count` argument shared by `HRANDFIELD`, `SRANDMEMBER` and `ZRANDMEMBER`.
 use aryavarth_keyspace::error::{BEYOND_RANGE, CommandError};
 use aryavarth_types::integer;
 
-/// What the argument `count` asks for.
+/// How many random elements a command requests, and whether they may repeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wanted {
-    /// So many different elements, or all.
+    /// This many distinct elements, or all of them if there are fewer.
     Distinct(usize),
-    /// So many elements, which may repeat: a negative `count`.
+    /// This many elements sampled with replacement, as requested by a negative `count`.
     Repeated(usize),
 }
 
 impl Wanted {
+    /// Parses a `count` argument, where a negative value allows repeated elements.
+    ///
     /// # Errors
-    /// If the argument is not a number, or the smallest one.
+    /// Fails if the argument is not an integer or is `i64::MIN`.
     pub(super) fn parse(count: &[u8]) -> Result<Wanted, CommandError> {
         match integer::parse_i64(count).ok_or(CommandError::NotAnInteger)? {
             i64::MIN => Err(BEYOND_RANGE),
@@ -22,7 +24,7 @@ impl Wanted {
         }
     }
 
-    /// The number in the argument, without its sign.
+    /// Returns the number of elements requested.
     pub(super) fn count(self) -> usize {
         match self {
             Wanted::Distinct(count) | Wanted::Repeated(count) => count,

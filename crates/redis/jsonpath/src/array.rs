@@ -1,22 +1,24 @@
-//! Operations on one array. A negative index counts from the end.
+//! Operations on a single JSON array. Negative indexes count from the end.
 
 use std::ops::Range;
 
 use crate::size::Size;
 use crate::{Budget, JsonError, Value};
 
-/// The nearest position from 0 to `length`.
+/// Resolves a possibly negative index, clamping it to `0..=length`.
 pub fn position(index: i64, length: usize) -> usize {
     let distance = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
     if index < 0 { length.saturating_sub(distance) } else { distance.min(length) }
 }
 
-/// The position of the nearest element. `None` if there are no elements.
+/// Resolves an index, clamping it to the nearest existing element. Returns `None` for an empty
+/// array.
 pub fn nearest(index: i64, length: usize) -> Option<usize> {
     Some(position(index, length).min(length.checked_sub(1)?))
 }
 
-/// Inserts copies before `index`, or at the end. The array is within `around` containers.
+/// Inserts copies of `new` before `index`, or appends them if it is `None`. `around` is the array's
+/// nesting depth in the document.
 pub fn insert(
     (elements, around): (&mut Vec<Value>, usize),
     index: Option<i64>,
@@ -35,7 +37,7 @@ pub fn insert(
     Ok(())
 }
 
-/// Removes the element that is nearest to `index`.
+/// Removes and returns the element at `index`, which is clamped to the array's bounds.
 pub fn pop(
     elements: &mut Vec<Value>,
     index: i64,
@@ -46,7 +48,7 @@ pub fn pop(
     Ok(Some(elements.remove(at)))
 }
 
-/// Keeps the elements from `first` to `last`, both included.
+/// Trims the array to the inclusive index range from `first` to `last`.
 pub fn trim(
     elements: &mut Vec<Value>,
     first: i64,
@@ -60,14 +62,14 @@ pub fn trim(
     Ok(())
 }
 
-/// The positions that [`trim`] keeps.
+/// Returns the range of positions that [`trim`] keeps.
 pub fn kept(first: i64, last: i64, length: usize) -> Range<usize> {
     let end = nearest(last, length).map_or(0, |last| last + 1);
     position(first, length).min(end)..end
 }
 
-/// The first position of `wanted` from `start` on, and before `end` unless that is 0. An integer
-/// differs from each float.
+/// Returns the first position of `wanted` in `start..end`, where an `end` of 0 means the end of the
+/// array. An integer never equals a float.
 pub fn find(
     elements: &[Value],
     wanted: &Value,

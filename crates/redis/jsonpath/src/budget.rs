@@ -1,28 +1,34 @@
-//! Counts the steps of work whose amount a client decides. The owner of a budget measures the memory.
+//! Limits the CPU time of JSON operations, whose cost depends on a path and a document that the
+//! client chooses.
+//!
+//! Work is counted in steps. A budget does not measure memory itself: it asks its owner, through a
+//! callback, whether the work may continue.
 
 use crate::JsonError;
 
-/// Maximum steps of one budget: a few seconds. A step is about the visit of one value.
+/// Maximum number of steps in a budget, which amounts to a few seconds of work. Visiting one value
+/// costs about one step.
 pub(crate) const MAX_STEPS: usize = 100_000_000;
-/// Number of steps that take less than a millisecond.
+/// Number of steps between requests for more time. This many steps take less than a millisecond.
 const SHORT_STEPS: usize = 16_000;
-/// Number of steps between two checks of the memory.
+/// Number of steps between checks of memory usage.
 const CHECK_INTERVAL: usize = 256;
 /// Number of bytes that are copied or compared in one step.
 const BYTES_OF_STEP: usize = 64;
 
-/// What work needs before it can continue.
+/// A resource that an operation requests from the owner of its budget before it continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// Another millisecond.
+    /// Another millisecond of CPU time.
     Time,
-    /// The memory that the work has now, and so many further bytes.
+    /// This many bytes of memory, in addition to what the operation already uses.
     Memory(usize),
 }
 
 #[derive(Default)]
 pub struct Budget<'g> {
-    /// Returns whether the work may continue. Without it, only the fixed limits apply.
+    /// Callback that decides whether the operation may continue. If `None`, only the fixed limits
+    /// apply.
     grant: Option<&'g mut dyn FnMut(Need) -> bool>,
     steps: usize,
 }
@@ -32,7 +38,8 @@ impl<'g> Budget<'g> {
         Budget { grant: Some(grant), ..Budget::default() }
     }
 
-    /// Continues earlier work, which has left so many steps. The fixed limit still applies.
+    /// Sets the number of remaining steps, in order to continue from an earlier budget. The result
+    /// is capped at the fixed limit.
     pub fn with_steps_left(self, steps: usize) -> Budget<'g> {
         Budget { steps: MAX_STEPS.saturating_sub(steps), ..self }
     }
@@ -41,7 +48,7 @@ impl<'g> Budget<'g> {
         MAX_STEPS.saturating_sub(self.steps)
     }
 
-    /// Called before the work takes so many steps.
+    /// Charges `steps` to the budget. Call this before doing the work.
     pub fn spend(&mut self, steps: usize) -> Result<(), JsonError> {
         let before = self.steps;
         self.steps = before.saturating_add(steps);
@@ -57,23 +64,25 @@ impl<'g> Budget<'g> {
         Ok(())
     }
 
-    /// Called between the parts of work whose steps are spent already.
+    /// Gives the budget's owner a chance to interrupt a long operation whose steps were charged in
+    /// advance.
     pub(crate) fn pause(&mut self) -> Result<(), JsonError> {
         self.request(Need::Time)
     }
 
-    /// Called before the work reads so many bytes.
+    /// Charges the budget for reading `bytes` bytes. Call this before reading them.
     pub fn read(&mut self, bytes: usize) -> Result<(), JsonError> {
         self.spend(1 + bytes / BYTES_OF_STEP)
     }
 
-    /// Called before the work allocates and fills so many bytes at once.
+    /// Charges the budget for allocating and filling a block of `bytes` bytes. Call this before
+    /// allocating it.
     pub fn allocate(&mut self, bytes: usize) -> Result<(), JsonError> {
         self.read(bytes)?;
         self.request(Need::Memory(bytes))
     }
 
-    /// Makes room for `more` items.
+    /// Reserves capacity for `more` additional items, charging any allocation to the budget.
     pub(crate) fn reserve<T>(&mut self, items: &mut Vec<T>, more: usize) -> Result<(), JsonError> {
         if items.capacity() - items.len() < more {
             let capacity = (items.len() + more).max(2 * items.capacity());

@@ -1,13 +1,14 @@
-//! Changes the matches of a path.
+//! Modifies the values that a JSON path matches.
 //!
 //! ```text
 //!  select ─▶ the addresses of the matches ─▶ one walk through the document, children first
 //! ```
 //!
-//! A change moves or frees only values below it, which the walk has already passed. So the addresses of
-//! all other matches stay valid. They are only compared, never followed.
+//! Editing a value can only move or free its descendants, which the walk has already visited, so
+//! the addresses of the remaining matches stay valid. The addresses are only compared and never
+//! dereferenced.
 //!
-//! After an error, the document may be changed in part, and must be dropped.
+//! After an error, the document may be partially modified and must be discarded.
 
 use serde_json::Map;
 
@@ -15,7 +16,7 @@ use crate::path::{self, Step};
 use crate::size::{Size, children};
 use crate::{Budget, JsonError, Path, Value};
 
-/// The address of each match and its number, in the order of the addresses.
+/// The matches of a path as pairs of memory address and match index, sorted by address.
 struct Matches(Vec<(usize, usize)>);
 
 fn address(value: &Value) -> usize {
@@ -31,7 +32,8 @@ impl Matches {
         Ok(Matches(matches))
     }
 
-    /// The numbers of the matches at an address. A path can match a value several times.
+    /// Returns the indexes of the matches at `address`. There can be several, because a path can
+    /// match the same value more than once.
     fn at(&self, address: usize) -> impl Iterator<Item = usize> {
         let from = &self.0[self.0.partition_point(|(other, _)| *other < address)..];
         from.iter().take_while(move |(other, _)| *other == address).map(|(_, number)| *number)
@@ -41,7 +43,8 @@ impl Matches {
         self.at(address(value)).next().is_some()
     }
 
-    /// Calls `edit` with each match, the number of containers around it, and its own number.
+    /// Walks `value`, children first, and calls `edit` with each matched value, its nesting depth
+    /// and its match index.
     fn walk(
         &self,
         value: &mut Value,
@@ -57,7 +60,8 @@ impl Matches {
         self.at(address(value)).try_for_each(|number| edit(value, around, number))
     }
 
-    /// Removes the matches below `value`. Returns their number, without those within others.
+    /// Removes the matched descendants of `value` and returns how many were removed. Matches nested
+    /// inside other matches are not counted.
     fn remove(&self, value: &mut Value) -> usize {
         let is_kept: Vec<bool> = children(value).map(|child| !self.contain(child)).collect();
         let mut is_kept = is_kept.into_iter();
@@ -76,8 +80,8 @@ impl Matches {
     }
 }
 
-/// Calls `edit` with each match, and the number of containers around it. Returns the results in the
-/// order of the matches. `edit` returns `None` for a value of another type than it needs.
+/// Calls `edit` with each value that `path` matches and its nesting depth, and returns the results
+/// in match order. `edit` should return `None` if the value has the wrong type.
 pub fn each<T>(
     root: &mut Value,
     path: &Path,
@@ -109,7 +113,8 @@ fn spend_walk(root: &Value, budget: &mut Budget<'_>) -> Result<(), JsonError> {
     Size::of(root, budget).map(drop)
 }
 
-/// Removes the matches besides the root. Returns their number, without those within others.
+/// Removes every value that `path` matches, except the root, and returns how many were removed.
+/// Matches nested inside other matches are not counted.
 pub fn remove(root: &mut Value, path: &Path, budget: &mut Budget<'_>) -> Result<usize, JsonError> {
     let matches = Matches::find(path.steps(), root, budget)?;
     spend_walk(root, budget)?;
@@ -127,18 +132,19 @@ pub fn clear(value: &mut Value) -> bool {
     true
 }
 
-/// How [`write()`] treats a path with matches, and one without.
+/// Selects what [`write()`] does when the path matches existing values and when it matches none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Write {
-    /// Replaces the matches, or adds a member.
+    /// Replaces the matched values, or adds an object member if nothing matches.
     Set,
     OnlyAdd,
     OnlyReplace,
-    /// Patches the matches as RFC 7396 says, or adds a member.
+    /// Applies an RFC 7396 merge patch to the matched values, or adds an object member if nothing
+    /// matches.
     Merge,
 }
 
-/// Returns whether it has written.
+/// Writes `new` at `path` in the given mode, and returns whether anything was written.
 pub fn write(
     root: &mut Value,
     path: &Path,
@@ -162,7 +168,8 @@ pub fn write(
     add(root, path, (new, size), budget)
 }
 
-/// Adds the member that the last step names, if the steps before it lead to an object that lacks it.
+/// Adds the member named by the last step of `path`, provided that its parent is an object that
+/// does not contain it yet.
 fn add(
     root: &mut Value,
     path: &Path,
@@ -196,7 +203,8 @@ fn merge(target: &mut Value, patch: &Value, budget: &mut Budget<'_>) -> Result<(
         Value::Object(members) => members,
         _ => Map::new(),
     };
-    // In one pass, as each single removal would move all later members.
+    // Remove the deleted members in one pass, because each individual removal would shift all later
+    // members.
     if patch.values().any(Value::is_null) {
         members.keys().try_for_each(|name| budget.read(name.len()))?;
         members.retain(|name, _| !patch.get(name).is_some_and(Value::is_null));

@@ -1,4 +1,4 @@
-//! Why a text, a path or a change is refused.
+//! Errors from parsing JSON documents and paths, and from editing documents.
 
 use crate::budget::MAX_STEPS;
 use crate::path::{MAX_MATCHES, MAX_PATH_LENGTH};
@@ -6,7 +6,7 @@ use crate::text::MAX_TEXT_LENGTH;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JsonError {
-    /// The text names the line and the column.
+    /// The document is not valid JSON. The message includes the line and column.
     #[error("{0}")]
     Document(String),
     #[error("invalid path at position {position}: expected {expected}")]
@@ -21,7 +21,8 @@ pub enum JsonError {
     ManySteps,
     #[error("the result is too long: it has at most {} MiB", MAX_TEXT_LENGTH >> 20)]
     LongText,
-    /// The owner of the [`Budget`](crate::Budget) has the reason.
+    /// The owner of the [`Budget`](crate::Budget) denied a request for time or memory. Only the
+    /// owner knows the reason.
     #[error("the work was refused")]
     Refused,
     #[error("recursion limit exceeded")]

@@ -1,11 +1,16 @@
-//! Paths in JSON documents, and their changes, as the commands of Redis define them.
+//! Evaluates paths in JSON documents and edits the matching values, following the semantics of
+//! Redis's JSON commands.
+//!
+//! A command parses text into a `Value`, selects or edits the values that a `Path` matches, and
+//! prints the result. For example, `JSON.SET key $.a 1` sets the member `a` of the root object.
 //!
 //! ```text
 //!  text ─ parse ─▶ Value ─ Path::select, edit ─▶ Value ─ print ─▶ text
 //! ```
 //!
-//! A client chooses documents and paths, so the work is counted by a [`Budget`]. It has fixed limits,
-//! and asks its owner for time and memory.
+//! Clients control both the documents and the paths, so a short request could demand an enormous
+//! amount of work. The work is therefore charged to a [`Budget`], which enforces fixed limits and
+//! requests time and memory from its owner.
 
 #![allow(missing_docs, reason = "only crates of this workspace use it")]
 

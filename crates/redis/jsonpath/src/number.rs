@@ -1,4 +1,4 @@
-//! Arithmetic on numbers. The result is an integer only if both operands are.
+//! Arithmetic on JSON numbers. The result is an integer only if both operands are integers.
 
 use std::cmp::Ordering;
 
@@ -12,7 +12,8 @@ pub enum Arithmetic {
 }
 
 impl Arithmetic {
-    /// As in Redis, an integer above 2⁶³ − 1 counts as a float.
+    /// Applies the operation to two numbers. As in Redis, an integer above 2⁶³ − 1 is treated as a
+    /// float.
     pub fn apply(self, left: &Number, right: &Number) -> Result<Number, JsonError> {
         if let (Some(left), Some(right)) = (left.as_i64(), right.as_i64()) {
             let result = match self {

@@ -1,20 +1,21 @@
-//! Upper estimates for the memory of parsed values, which can be a hundred times their text.
+//! Conservative estimates of the memory used by parsed JSON values, which can be a hundred times
+//! the size of their text.
 
 use crate::{Budget, JsonError, Value};
 
-/// Maximum number of arrays and objects around a value. The parser has the same limit.
+/// Maximum nesting depth of arrays and objects. The JSON parser enforces the same limit.
 pub const MAX_NESTING: usize = 127;
 
-/// Memory of an element, in bytes. A vector may be half empty.
+/// Estimated memory per element, in bytes. The size is doubled because a vector may be half empty.
 const ELEMENT: usize = 2 * size_of::<Value>();
-/// Further memory of a member: its name, its hash, and its place in the table.
+/// Additional memory per object member, in bytes, for its name, its hash and its hash table slot.
 const MEMBER: usize = 128;
-/// An array or an object begins with room for four elements.
+/// Initial memory of an array or object, in bytes. Each starts with capacity for four elements.
 const CONTAINER: usize = 2 * (ELEMENT + MEMBER);
 
-/// The memory that [`parse`](crate::parse) needs for a text, in bytes.
+/// Returns an upper estimate of the memory that [`parse`](crate::parse) needs for `text`, in bytes.
 pub fn parsed_size(text: &[u8]) -> usize {
-    // A string with escapes passes through a buffer.
+    // Allow extra space, because a string with escapes is decoded through a temporary buffer.
     let mut size = ELEMENT + 3 * text.len();
     let mut bytes = text.iter();
     while let Some(byte) = bytes.next() {
@@ -35,14 +36,14 @@ pub fn parsed_size(text: &[u8]) -> usize {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Size {
-    /// The memory of a copy.
+    /// Estimated memory needed for a copy of the value, in bytes.
     pub bytes: usize,
-    /// The most arrays and objects within each other.
+    /// Maximum nesting depth of arrays and objects in the value.
     pub nesting: usize,
 }
 
 impl Size {
-    /// Also spends the steps for reading all of the value.
+    /// Measures `value`, charging the budget for traversing all of it.
     pub fn of(value: &Value, budget: &mut Budget<'_>) -> Result<Size, JsonError> {
         let own = match value {
             Value::String(text) => text.len(),
@@ -59,7 +60,8 @@ impl Size {
         Ok(size)
     }
 
-    /// Called before a value of this size is copied to a place within `around` containers.
+    /// Checks the nesting limit and charges the budget before a value of this size is inserted at
+    /// depth `around`.
     pub(crate) fn place(self, around: usize, budget: &mut Budget<'_>) -> Result<(), JsonError> {
         if around + self.nesting > MAX_NESTING {
             return Err(JsonError::TooDeep);

@@ -1,4 +1,4 @@
-//! Paths, changes and their limits.
+//! Tests for JSON path evaluation, document edits and resource limits.
 
 use crate::edit::{self, Write};
 use crate::{Budget, JsonError, Layout, MAX_NESTING, Need, Path, Selection, Value};

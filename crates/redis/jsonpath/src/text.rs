@@ -1,4 +1,4 @@
-//! Parses and prints documents.
+//! Parses and serializes JSON documents.
 
 use std::io::{self, Write};
 
@@ -8,7 +8,7 @@ use serde_json::ser::{CompactFormatter, Formatter};
 use crate::size::parsed_size;
 use crate::{Budget, JsonError, Value};
 
-/// Maximum length of a printed text, in bytes.
+/// Maximum length of serialized JSON, in bytes.
 pub(crate) const MAX_TEXT_LENGTH: usize = 512 << 20;
 
 pub fn parse(text: &[u8]) -> Result<Value, JsonError> {
@@ -21,25 +21,25 @@ pub fn parse_within(text: &[u8], budget: &mut Budget<'_>) -> Result<Value, JsonE
     parse(text)
 }
 
-/// The compact text, with numbers as Redis prints them.
+/// Serializes `value` as compact JSON, formatting numbers the way Redis does.
 pub fn to_text(value: &Value) -> String {
     let mut text = Vec::new();
     Layout::default().write(value, &mut text).expect("a vector accepts all bytes");
     String::from_utf8(text).expect("JSON is UTF-8")
 }
 
-/// The text of a name.
+/// Serializes a member name as a quoted JSON string.
 pub fn quoted(name: &str) -> Vec<u8> {
     serde_json::to_vec(name).expect("a vector accepts all bytes")
 }
 
-/// What is printed for the paths of a command.
+/// The values selected by a command's paths, in the shape in which they are serialized.
 #[derive(Debug)]
 pub enum Selection<'v> {
     One(&'v Value),
-    /// Printed as an array.
+    /// All matches of one path, serialized as an array.
     All(Vec<&'v Value>),
-    /// Printed as an object.
+    /// The results of several paths, serialized as an object keyed by path.
     ByPath(Vec<(&'v str, Selection<'v>)>),
 }
 
@@ -53,13 +53,13 @@ impl Serialize for Selection<'_> {
     }
 }
 
-/// What stands between the parts of a text. The default is compact.
+/// The whitespace used to format JSON output. The default is compact output without whitespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Layout<'a> {
-    /// After a line break, once for each level.
+    /// Indentation written after a line break, once per nesting level.
     pub indent: &'a [u8],
     pub newline: &'a [u8],
-    /// After the colon of a member.
+    /// Separator written after the colon of an object member.
     pub space: &'a [u8],
 }
 
@@ -80,7 +80,7 @@ impl Layout<'_> {
     }
 }
 
-/// As [`to_text`], within a budget.
+/// Serializes `value` like [`to_text`], charging the work to `budget`.
 pub fn print(value: &Value, budget: &mut Budget<'_>) -> Result<Vec<u8>, JsonError> {
     Layout::default().print(&Selection::One(value), budget)
 }
@@ -119,7 +119,7 @@ impl Write for Output<'_, '_> {
 struct Printer<'a> {
     layout: Layout<'a>,
     level: usize,
-    /// Whether the open array or object has no element yet.
+    /// Whether the array or object being written is still empty.
     is_empty: bool,
 }
 
@@ -154,7 +154,7 @@ impl Printer<'_> {
 }
 
 impl Formatter for Printer<'_> {
-    /// Redis writes an exponent without `+`.
+    /// Writes a float without a `+` in its exponent, as Redis does.
     fn write_f64<W: ?Sized + Write>(&mut self, to: &mut W, number: f64) -> io::Result<()> {
         let mut digits = io::Cursor::new([0; 32]);
         CompactFormatter.write_f64(&mut digits, number)?;

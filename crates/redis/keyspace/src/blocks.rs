@@ -1,15 +1,21 @@
-//! The elements of one collection in its [blocks](aryavarth_types::blocks): one version of the store,
-//! with the uncommitted records on top.
+//! Reads and modifies the elements of a large collection, which are packed into
+//! [blocks](aryavarth_types::blocks).
 //!
-//! | file | idea |
+//! A record holds either a block of adjacent short elements or a single element. A command must
+//! also see writes that have not been committed yet, so each operation works on one version of the
+//! store, overlaid with the uncommitted records. To look up a hash field, for example, it finds the
+//! last record at or before the field's key in either source, and searches that block.
+//!
+//! | module | purpose |
 //! |---|---|
-//! | this one | finds the record of an element |
-//! | [`change`], [`recent`] | adds, replaces and removes an element |
-//! | [`scan`], [`stretch`] | copies the elements of a range |
-//! | [`ranks`] | counts elements, and finds them by rank or by chance |
+//! | this module | finds the record that contains an element |
+//! | [`change`], [`recent`] | add, replace and remove an element |
+//! | [`scan`], [`stretch`] | copy the elements of a range |
+//! | [`ranks`] | counts elements, and selects them by rank or at random |
 //!
-//! The version may contain some of the uncommitted batches. No result depends on which: a record that
-//! none of them changes has the same elements in all versions, and no other record begins among these.
+//! The store version may already include some of the uncommitted batches, but this never affects a
+//! result. A record that none of those batches changes holds the same elements in every version,
+//! and no other record starts between those elements.
 
 mod change;
 mod ranks;
@@ -33,7 +39,8 @@ pub use self::stretch::{Copied, Stretch};
 
 #[derive(Debug)]
 pub enum Unreadable {
-    /// In a box, because moving a large `Result` takes time.
+    /// The store failed to read a record. The error is boxed because a large `Result` is slow to
+    /// move.
     Store(Box<aryavarth::Error>),
     Malformed,
 }
@@ -47,13 +54,13 @@ impl From<aryavarth::Error> for Unreadable {
 
 pub type Result<T> = std::result::Result<T, Unreadable>;
 
-/// A range of keys. The second one is excluded.
+/// A half-open range of keys: the start is inclusive and the end is exclusive.
 pub type Keys<'k> = (&'k [u8], &'k [u8]);
 
-/// The committed records of all collections.
+/// Read access to the committed element records of all collections.
 pub struct Committed<'s> {
     pub keyspace: &'s Keyspace,
-    /// `None` for the newest records.
+    /// The snapshot to read from, or `None` to read the latest records.
     pub snapshot: Option<Snapshot>,
     pub waiting: Waiting,
     /// The length of the longest record that may be read, in bytes.
@@ -61,12 +68,13 @@ pub struct Committed<'s> {
 }
 
 impl Committed<'_> {
-    /// The newest records, for a thread that may wait.
+    /// Creates a reader of the latest records, for use on a thread that may block on the disk.
     pub fn of(keyspace: &Keyspace) -> Committed<'_> {
         Committed { keyspace, snapshot: None, waiting: Waiting::Allowed, longest: usize::MAX }
     }
 
-    /// Calls `read`, perhaps more than once. Also returns the batch on which its result depends.
+    /// Calls `read`, possibly more than once, on the committed records overlaid with `changed`.
+    /// Returns its result and the uncommitted batch, if any, that the result depends on.
     #[inline]
     pub fn read<T>(
         &self,
@@ -76,7 +84,8 @@ impl Committed<'_> {
         self.read_for(None, changed, read)
     }
 
-    /// As [`read`](Committed::read), for a command that may then change elements with `editor`.
+    /// Like [`read`](Committed::read), but caches the last block read in `editor`, for a command
+    /// that may modify it next.
     #[inline]
     pub fn read_for<T>(
         &self,
@@ -88,7 +97,8 @@ impl Committed<'_> {
         let batch = self.visit(editor.map(|it| &it.recent), changed, &mut |blocks| {
             read(blocks).map(|it| result = Some(it))
         });
-        // A device that fails during a read may have given wrong bytes.
+        // Discard the cached block on error, because a device that fails during a read may have
+        // returned corrupt bytes.
         let batch = batch.inspect_err(|_| editor.into_iter().for_each(Editor::forget))?;
         Ok((result.ok_or(Unreadable::Malformed)?, batch))
     }
@@ -104,7 +114,8 @@ impl Committed<'_> {
             let depends = Cell::new(changed.and_then(ChangedRecords::newest));
             let blocks = Blocks { keyspace, view, changed, depends, recent };
             match visit(&blocks) {
-                // The store tries again if compaction has just removed a file.
+                // Pass the error back to the store, which retries if compaction has just removed
+                // the file.
                 Err(Unreadable::Store(error)) => Err(*error),
                 visited => Ok(visited.map(|()| blocks.depends.get())),
             }
@@ -148,15 +159,16 @@ impl Record<'_> {
     }
 }
 
-/// Where an element belongs.
+/// The result of searching for the record that contains an element, or would contain it.
 enum Home<'b> {
-    /// It is this record.
+    /// The element is stored in this record of its own.
     Single(Record<'b>),
-    /// It is in this block, or missing.
+    /// The element is in this block, if it exists at all.
     Block(Record<'b>),
-    /// It is missing. This block would have had it, but was removed.
+    /// The element does not exist, because the block that would contain it has been removed.
     Removed(Indexed),
-    /// It is missing, and follows this record: a single element, or a record of an earlier part.
+    /// The element does not exist and falls into no block. The preceding record, if any, is a
+    /// single element or has an earlier key prefix.
     Behind(Option<Record<'b>>),
 }
 
@@ -164,13 +176,14 @@ fn parse(bytes: &[u8]) -> Result<Block<'_>> {
     Block::parse(bytes).ok_or(Unreadable::Malformed)
 }
 
-/// Whether a record is a block with an element at `key` or behind it.
+/// Returns whether `record` is a block that contains an element at or after `key`.
 fn reaches(record: &ChangedRecord<'_>, key: &[u8]) -> bool {
     record.is_block && parse(record.value).is_ok_and(|it| it.rank(suffix(key)) < it.count())
 }
 
 impl<'b> Blocks<'b> {
-    /// Passes the key and the value of a record to `take`. It may be called twice; the last result counts.
+    /// Passes the key and value of a record to `take`. If `take` is called twice, its last result
+    /// is returned.
     #[inline]
     fn content<T>(
         &self,
@@ -188,14 +201,15 @@ impl<'b> Blocks<'b> {
         self.recent.inspect(|recent| recent.borrow_mut().set(key, block, sought));
     }
 
-    /// Whether an uncommitted change replaces or removes a record.
+    /// Returns whether a stored record has been replaced or removed by an uncommitted write.
     #[inline]
     fn is_outdated(&self, record: &Indexed) -> Result<bool> {
         let Some(changed) = self.changed else { return Ok(false) };
         Ok(self.view.with_key(record, |key| changed.contains(key))?)
     }
 
-    /// Finds the home of an element. Passes no removed records, however many precede it.
+    /// Finds the record in which the element with `key` belongs. The search never iterates over
+    /// removed records, however many precede the element.
     fn locate(&self, key: &[u8]) -> Result<Home<'b>> {
         let part = part_prefix(key);
         let changed =
@@ -227,7 +241,7 @@ impl<'b> Blocks<'b> {
             {
                 Home::Block(record)
             }
-            // The two blocks were merged.
+            // The removed block was merged into the preceding one.
             Some(before) if self.view.with_key(&stored, |key| reaches(&before, key))? => {
                 in_changed(before)
             }
@@ -235,7 +249,8 @@ impl<'b> Blocks<'b> {
         })
     }
 
-    /// Passes the value of an element to `take`, if it exists. It may be called twice.
+    /// Passes the value of an element to `take`, which may be called twice. Returns whether the
+    /// element exists.
     pub fn get(&self, key: &[u8], take: &mut dyn FnMut(&[u8])) -> Result<bool> {
         let (Home::Single(record) | Home::Block(record)) = self.locate(key)? else {
             return Ok(false);
@@ -256,7 +271,7 @@ impl<'b> Blocks<'b> {
         Ok(exists)
     }
 
-    /// The block that begins before `key`, if it may have elements from there on.
+    /// Returns the block that starts before `key`, if it may contain elements at or after `key`.
     fn block_across(&self, key: &[u8]) -> Result<Option<Record<'b>>> {
         if suffix(key).is_empty() || !aryavarth_types::blocks::are_in_part_of(key) {
             return Ok(None);

@@ -1,5 +1,5 @@
-//! Writes that change no data of clients, such as those of backups and of the sweep. After them, the last RDB
-//! file is still current.
+//! Tracks bookkeeping writes, such as those made by backups and the background sweep. They change
+//! no client data, so the last RDB file is still up to date afterwards.
 
 use std::ops::{DerefMut, Range};
 
@@ -9,11 +9,12 @@ use aryavarth_write_path::{BatchId, State};
 use crate::Data;
 use crate::error::CommandResult;
 
-/// A batch of such writes that was proposed.
+/// A proposed batch of internal writes that change no client data.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Bookkeeping {
     pub batch: BatchId,
-    /// The last write before the batch, if all earlier ones were committed.
+    /// The sequence number of the last write before this batch, or `None` if earlier writes were
+    /// still uncommitted.
     before: Option<Sequence>,
     next: BatchId,
     term: Term,
@@ -30,7 +31,7 @@ impl Bookkeeping {
         Bookkeeping { before, batch, next: state.open_batch(), term: state.term() }
     }
 
-    /// Proposes the open batch, after `stage` has added removals of elements to it.
+    /// Calls `stage` to add element removals to the open batch, and then proposes the batch.
     pub(crate) fn stage(
         data: &Data,
         state: impl DerefMut<Target = State>,
@@ -45,15 +46,15 @@ impl Bookkeeping {
         })
     }
 
-    /// Blocks until the batch is committed. If a client has written meanwhile, or the leader has changed,
-    /// the batch counts as a change.
+    /// Blocks until the batch is committed. If a client wrote concurrently or the leader changed,
+    /// the batch is conservatively treated as a data change.
     pub fn commit(self, data: &Data) -> CommandResult {
         data.await_commit(self.batch)?;
         let Some(before) = self.before.filter(|_| !data.is_sharded()) else { return Ok(()) };
         let mut state = data.write_queues.of(self.batch.queue_id).lock();
         let last = data.store.last_version();
         let was_alone = state.is_quiet() && state.open_batch() == self.next;
-        // The writes of another leader bypass the queue. The lease is checked after `last` was read.
+        // Another leader's writes would bypass the queue, so check the lease after reading `last`.
         if was_alone && data.leads(&mut state) && state.term() == self.term {
             let mut span = data.unchanged.lock();
             *span = if span.end == before.0 { span.start } else { before.0 }..last.0;
@@ -62,7 +63,7 @@ impl Bookkeeping {
     }
 }
 
-/// The latest sequence numbers between which only bookkeeping was written.
+/// Returns the most recent range of sequence numbers that contains only bookkeeping writes.
 pub fn unchanged(data: &Data) -> Range<u64> {
     data.unchanged.lock().clone()
 }
@@ -89,7 +90,7 @@ mod tests {
         assert!(!before.is_empty());
 
         let batch = propose();
-        // A follower applies entries without its queue.
+        // Simulate a follower, which applies entries without going through its write queue.
         data.store.set("key", "of a client").unwrap();
         let _ = queue.lock().lead(Term(2));
         batch.commit(&data).unwrap();

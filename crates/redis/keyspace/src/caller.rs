@@ -1,4 +1,4 @@
-//! What the data knows of the client that has sent a command.
+//! The keyspace layer's view of the client that sent a command.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -11,39 +11,41 @@ use crate::Data;
 use crate::fieldsets::Fieldsets;
 use crate::scope::{ReadFrom, Scope};
 
-/// The part of a session that a command of a data type may use.
+/// The session state that is available to data type commands.
 pub struct Caller<'c> {
     pub login: &'c Login,
     pub sender: Sender,
     pub reads: &'c ReadFrom,
     pub flags: &'c Arc<ClientFlags>,
-    /// The client, if it caches keys and wants no invalidations for its own writes.
+    /// The client's ID, if it uses client-side caching and has opted out of invalidations for its
+    /// own writes.
     pub author: Option<&'c ClientId>,
     /// The lists of field names from `HIMPORT PREPARE`.
     pub fieldsets: &'c mut Fieldsets,
 }
 
-/// The flags of a client that its commands obey, on any thread.
+/// Per-client flags that affect how commands run. They can be read from any thread.
 #[derive(Debug, Default)]
 pub struct ClientFlags {
-    /// `CLIENT NO-TOUCH`.
+    /// Whether `CLIENT NO-TOUCH` is on, so that the client's commands do not count as key accesses.
     pub no_touch: AtomicBool,
-    /// Whether the connection is closed, or must be.
+    /// Whether the connection has been closed or is marked for closing.
     pub killed: AtomicBool,
-    /// Whether it has declared that it is a client of Redis Cluster.
+    /// Whether the client has declared that it supports Redis Cluster.
     knows_cluster: AtomicBool,
-    /// Whether it has sent a command that is typical of such clients.
+    /// Whether the client has sent a command that is typical of Redis Cluster clients.
     has_sent_cluster_command: AtomicBool,
-    /// Whether it is connected to `forward-port`.
+    /// Whether the client is connected to `forward-port`.
     is_at_forward_port: AtomicBool,
-    /// Whether another node forwards its requests.
+    /// Whether the client's requests are forwarded to this node by another node.
     is_forwarded: AtomicBool,
-    /// The shards that another node has asked for, as a part of the whole cluster.
+    /// The shards that another node has asked this node to cover in a cluster-wide command.
     part: OnceLock<Box<Scope>>,
 }
 
 impl ClientFlags {
-    /// From now on, commands about all keys cover only the shards of this node.
+    /// Marks the client as cluster-aware, so that commands over all keys cover only this node's
+    /// shards.
     pub fn note_cluster_support(&self) {
         self.knows_cluster.store(true, Ordering::Relaxed);
     }
@@ -66,7 +68,7 @@ impl ClientFlags {
         self.is_at_forward_port.load(Ordering::Relaxed)
     }
 
-    /// How its commands for the shards of other nodes are handled.
+    /// Returns how this client's commands are routed when their shard is on another node.
     #[inline]
     pub fn routing(&self, data: &Data) -> Routing {
         match self.is_at_forward_port() {
@@ -75,8 +77,8 @@ impl ClientFlags {
         }
     }
 
-    /// Whether a client that [expects all shards](ClientFlags::expects_all_shards) may be a cluster
-    /// client after all, which would add up the replies of all nodes.
+    /// Returns whether a client that [expects all shards](ClientFlags::expects_all_shards) might
+    /// actually be cluster-aware, in which case it would query every node and combine the replies.
     pub fn may_ask_each_node(&self) -> bool {
         self.has_sent_cluster_command.load(Ordering::Relaxed) && !self.is_at_forward_port()
     }
@@ -85,47 +87,48 @@ impl ClientFlags {
         self.is_forwarded.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the client takes a sharded cluster for a single server.
+    /// Returns whether the client treats a sharded cluster as a single server.
     pub fn expects_all_shards(&self, data: &Data) -> bool {
         data.is_sharded()
             && !self.knows_cluster.load(Ordering::Relaxed)
             && (self.routing(data) == Routing::Forward || self.is_forwarded.load(Ordering::Relaxed))
     }
 
-    /// Limits commands about all keys to `scope`, for the life of the connection.
+    /// Restricts commands that operate on all keys to `scope`, for the lifetime of the connection.
     pub fn limit_to(&self, scope: Scope) {
         self.part.get_or_init(|| Box::new(scope));
     }
 
-    /// The scope of [`limit_to`](ClientFlags::limit_to).
+    /// Returns the scope set by [`limit_to`](ClientFlags::limit_to), if any.
     pub fn part(&self) -> Option<&Scope> {
         self.part.get().map(Box::as_ref)
     }
 }
 
-/// Who sends the requests of a session.
+/// The origin of a session's requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sender {
     /// A client of this node.
     Client,
-    /// Another node, which forwards requests of its client. The session has that client's user.
+    /// Another node that forwards the requests of one of its clients. The session runs as that
+    /// client's user.
     ForwardingNode,
-    /// Another node on its own behalf, which may read and write every key.
+    /// Another node acting on its own behalf. It may read and write every key.
     Node,
-    /// This server, which loads and saves files, and may do everything.
+    /// The server itself, when it loads or saves files. It has all permissions.
     Server,
 }
 
 impl Sender {
-    /// Whether all permissions are granted, and no limit of clients applies. Such requests replay
-    /// writes that were acknowledged elsewhere, so a refusal would lose them.
+    /// Returns whether the sender is exempt from permission checks and client limits. Its requests
+    /// replay writes that were acknowledged elsewhere, so rejecting them would lose data.
     #[inline]
     pub fn is_trusted(self) -> bool {
         matches!(self, Sender::Node | Sender::Server)
     }
 }
 
-/// The keys that the commands of one thread have found, and missed.
+/// Per-thread counters of keyspace hits and misses.
 #[derive(Debug, Default)]
 pub struct Lookups {
     pub hits: AtomicU64,
@@ -136,7 +139,8 @@ impl Lookups {
     #[inline]
     pub fn count<T>(&self, found: &Option<T>) {
         let counter = if found.is_some() { &self.hits } else { &self.misses };
-        // Cheaper than an atomic addition, and only one thread counts.
+        // A load and a store are cheaper than an atomic add, and sufficient because only one thread
+        // updates the counter.
         counter.store(counter.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
     }
 }

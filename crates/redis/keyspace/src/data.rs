@@ -1,4 +1,4 @@
-//! The state that all readers and writers of keys share.
+//! The state shared by all code that reads or writes keys.
 
 mod limit;
 mod queues;
@@ -29,42 +29,45 @@ use crate::memory::{Charge, ClientMemory, Metered};
 use crate::shutdown::Shutdown;
 use crate::write_lock::WriteLock;
 
-/// The keys of a server, with the limits and the queues through which they change.
+/// A server's dataset, together with its size limits and the write queues through which it is
+/// modified.
 pub struct Data {
     pub(crate) config: Arc<LiveConfig>,
-    /// Only the write queues write to it.
+    /// The underlying store. All writes to it go through the write queues.
     pub(crate) store: KvStore,
-    /// The keyspaces of the store that clients select.
+    /// The databases that clients can select, each backed by a keyspace of the store.
     pub(crate) databases: Arc<Databases>,
     /// One queue for each shard.
     pub(crate) write_queues: WriteQueues,
-    /// `None` for a single server.
+    /// This node's cluster state, or `None` on a standalone server.
     pub(crate) cluster: Option<Box<dyn Cluster>>,
-    /// Memory of all clients' buffers.
+    /// Accounts for the memory used by the buffers of all clients.
     pub(crate) memory: Arc<ClientMemory>,
-    /// Whether the data exceeds `maxmemory`.
+    /// Tracks whether the dataset exceeds `maxmemory`.
     pub(crate) limit: DataLimit,
-    /// Removes keys because of `maxmemory`.
+    /// State shared with the thread that evicts keys to enforce `maxmemory`.
     pub(crate) eviction: Eviction,
     pub(crate) shutdown: Shutdown,
     pub(crate) host: Box<dyn Host>,
-    /// See [`lock_changes`](Data::lock_changes).
+    /// Number of announced changes to key locks. See [`lock_changes`](Data::lock_changes).
     lock_changes: AtomicU64,
-    /// `None` unless the store has the keyspace of the change stream.
+    /// The change stream, or `None` if the store has no keyspace for it.
     changes: Option<Arc<ChangeStream>>,
     is_sharded: bool,
-    /// See [`unchanged`](crate::bookkeeping::unchanged).
+    /// The latest range of sequence numbers without changes to client data. See
+    /// [`unchanged`](crate::bookkeeping::unchanged).
     pub(crate) unchanged: Mutex<Range<u64>>,
-    /// How often a new name or deadline has copied a record of medium length.
+    /// Number of times a medium-sized record was copied because its key was renamed or given a new
+    /// deadline.
     pub(crate) copied_records: AtomicU32,
 }
 
 thread_local! {
-    /// How often this thread has checked whether a batch is committed.
+    /// Number of times this thread has checked whether a batch is committed.
     static COMMIT_POLLS: Arc<AtomicU64> = Arc::default();
 }
 
-/// The fields of [`Data`] that its server creates.
+/// The components that the server supplies to construct a [`Data`].
 pub struct Parts {
     pub config: Arc<LiveConfig>,
     pub store: KvStore,
@@ -111,19 +114,19 @@ impl Data {
         &self.databases
     }
 
-    /// `None` for a single server.
+    /// Returns this node's cluster state, or `None` on a standalone server.
     #[inline]
     pub fn cluster(&self) -> Option<&dyn Cluster> {
         self.cluster.as_deref()
     }
 
-    /// Memory of all clients' buffers.
+    /// Returns the shared accounting of the memory used by client buffers.
     #[inline]
     pub fn memory(&self) -> &Arc<ClientMemory> {
         &self.memory
     }
 
-    /// For threads that must notice a shutdown.
+    /// Returns the shutdown signal, which background threads check to know when to stop.
     #[inline]
     pub fn shutdown(&self) -> &Shutdown {
         &self.shutdown
@@ -135,30 +138,32 @@ impl Data {
         self.eviction.shutdown();
     }
 
-    /// Ends long reads and scripts.
+    /// Signals long-running reads and scripts to stop because the server is closing.
     pub fn begin_closing(&self) {
         self.shutdown.begin_closing();
         self.changes.iter().for_each(|stream| stream.news.wake());
     }
 
-    /// Whether the server is a node of a sharded cluster, whose clients know slots.
+    /// Returns whether the server is a node of a sharded cluster, in which hash slots are visible
+    /// to clients.
     #[inline]
     pub fn is_sharded(&self) -> bool {
         self.is_sharded
     }
 
-    /// This node, if it belongs to a replicated server.
+    /// Returns this node's ID if it is part of a replicated, unsharded server.
     pub fn replicated_node(&self) -> Option<NodeId> {
         self.cluster.as_ref().filter(|_| !self.is_sharded)?.node_id()
     }
 
-    /// The keyspace events that clients can subscribe to.
+    /// Returns the classes of keyspace events that are enabled for subscribers.
     #[inline]
     pub(crate) fn events(&self) -> KeyEvents {
         self.write_queues.observed().events()
     }
 
-    /// Publishes `keymiss`, unless workers cannot keep up: reads do not wait, and one can miss many keys.
+    /// Publishes a `keymiss` event, or drops it if the workers are congested. Reads are not subject
+    /// to backpressure, and a single read can miss many keys.
     #[cold]
     pub(crate) fn publish_miss(&self, database: Database, key: &[u8]) {
         if !self.host.is_congested() {
@@ -166,51 +171,56 @@ impl Data {
         }
     }
 
-    /// The change stream, if this server records its changes.
+    /// Returns the change stream, or `None` if this server does not record changes.
     pub fn change_stream(&self) -> Option<&Arc<ChangeStream>> {
         self.changes.as_ref().filter(|stream| stream.is_on())
     }
 
-    /// Whether the store may have a change stream, even if this server does not record its changes.
+    /// Returns whether the store may contain a change stream, even if this server is not recording
+    /// changes.
     pub fn may_have_change_stream(&self) -> bool {
         self.changes.is_some()
     }
 
-    /// Number of the entries of the change stream in the index.
+    /// Returns the estimated number of index entries that the change stream occupies.
     pub(crate) fn records_of_changes(&self) -> u64 {
         self.changes.as_ref().map_or(0, |stream| stream.keyspace().estimated_len())
     }
 
-    /// `maxmemory-clients`, as far as it applies to the requests of `sender`.
+    /// Returns the `maxmemory-clients` limit for requests from `sender`. Trusted senders are
+    /// unlimited.
     #[inline(always)]
     fn clients_memory(&self, sender: Sender) -> Option<usize> {
         if sender.is_trusted() { Some(usize::MAX) } else { self.config.hot().clients_memory() }
     }
 
-    /// Begins a reply that takes its memory from that of all clients.
+    /// Starts a reply whose memory is charged to the budget shared by all clients.
     #[inline(always)]
     pub fn reply<'r>(&'r self, out: &'r mut Vec<u8>, protocol: Protocol, to: Sender) -> Reply<'r> {
         Reply::new(out, protocol).with_budget(self.memory.budget(self.clients_memory(to)))
     }
 
-    /// Begins to measure the memory that a command uses besides its reply. All clients share the limit.
+    /// Starts measuring the memory that a command allocates in addition to its reply. All clients
+    /// share the limit.
     #[inline]
     pub fn metered(&self, sender: Sender) -> Metered<'_> {
         self.memory.metered(self.clients_memory(sender))
     }
 
-    /// Begins to count declared memory under the same limit.
+    /// Returns a guard for explicitly charging memory against the `maxmemory-clients` limit.
     #[inline]
     pub fn charge(&self, sender: Sender) -> Charge<'_> {
         self.memory.charge(self.clients_memory(sender))
     }
 
-    /// Bytes of writes that may wait for the log: a quarter of the memory of clients.
+    /// Returns how many bytes of writes may be queued for the log, which is a quarter of the client
+    /// memory budget.
     pub fn memory_for_writes(&self) -> usize {
         self.memory.budget(self.config.hot().clients_memory()).limit / 4
     }
 
-    /// Maximum length of a reply. Replies to other nodes must be complete.
+    /// Returns the maximum length of a reply to `sender`. Replies to other nodes are unlimited
+    /// because they must arrive complete.
     #[inline]
     pub fn longest_reply(&self, sender: Sender) -> usize {
         match self.config.hot().output_limit().hard {
@@ -220,8 +230,8 @@ impl Data {
         }
     }
 
-    /// Prepares a locked queue for a write of the server itself. In a cluster, only the leader of
-    /// the queue's shard may write to it. Returns whether this node does now.
+    /// Prepares a locked queue for an internal write, and returns whether this node may write to
+    /// it. In a cluster, only the leader of the queue's shard may.
     pub fn leads(&self, state: &mut State) -> bool {
         let Some(cluster) = &self.cluster else { return true };
         let shard = state.queue_id().shard();
@@ -229,19 +239,20 @@ impl Data {
         term.is_some_and(|term| state.lead(term) == Readiness::Ready)
     }
 
-    /// Number of [announced](Data::announce_lock_change) changes.
+    /// Returns the number of key lock changes [announced](Data::announce_lock_change) so far.
     #[inline]
     pub fn lock_changes(&self) -> u64 {
         self.lock_changes.load(Ordering::Acquire)
     }
 
-    /// Wakes the commands that wait because others use their keys.
+    /// Wakes the commands that are waiting for other commands to release their keys.
     pub fn announce_lock_change(&self) {
         self.lock_changes.fetch_add(1, Ordering::Release);
         self.host.wake_workers();
     }
 
-    /// Refuses the commands that wait for the caller's lock of all keys of a queue, until its release.
+    /// Rejects the commands that are waiting for the caller's lock on all keys of a queue, until
+    /// that lock is released.
     pub fn declare_busy(&self, queue_id: QueueId) {
         self.write_queues.of(queue_id).lock().locks().declare_busy();
         self.announce_lock_change();
@@ -250,7 +261,8 @@ impl Data {
     /// Runs `work` while all keys are [locked](WriteLock).
     ///
     /// # Errors
-    /// The error of `work`, or that of [`WriteLock::take`]. Then `work` has not run.
+    /// Returns the error from `work`. If [`WriteLock::take`] fails, returns that error without
+    /// running `work`.
     pub fn exclusively<R>(
         &self,
         work: impl FnOnce() -> Result<R, CommandError>,
@@ -259,8 +271,8 @@ impl Data {
         work()
     }
 
-    /// Unlocks a queue to which a thread other than a worker has written. If commands wait for the
-    /// written keys, a worker serves them.
+    /// Unlocks a queue that a non-worker thread has written to, and asks a worker to serve any
+    /// clients blocked on the written keys.
     pub(crate) fn unlock_written(&self, mut state: MutexGuard<'_, State>) {
         let queue_id = state.queue_id();
         let has_written = state.waiters().has_written();
@@ -270,11 +282,11 @@ impl Data {
         }
     }
 
-    /// Blocks until a batch is committed. In a cluster, gives up once the shard has had no majority
-    /// for a while.
+    /// Blocks until a batch is committed. In a cluster, the wait times out if the shard stays
+    /// without a quorum.
     ///
     /// # Errors
-    /// Why the batch failed.
+    /// Fails if the batch was rejected or its outcome is unknown.
     pub fn await_commit(&self, batch: BatchId) -> Result<(), BatchError> {
         let outcomes = self.write_queues.of(batch.queue_id).outcomes();
         let mut last_lease = clock::monotonic();
@@ -324,10 +336,11 @@ impl Data {
         COMMIT_POLLS.with(Arc::clone)
     }
 
-    /// Blocks until batches have completed. Failed ones do not matter: their writers get the errors.
+    /// Blocks until all `batches` have committed or failed. Failures are ignored here, because they
+    /// are reported to the batches' writers.
     ///
     /// # Errors
-    /// If a batch does not complete, as in a shard without a majority.
+    /// Fails if a batch does not complete, for example because its shard has no quorum.
     pub fn await_all(&self, batches: &[BatchId]) -> Result<(), CommandError> {
         for batch in batches {
             let failed = self.await_commit(*batch).is_err();

@@ -1,4 +1,4 @@
-//! The databases of `SELECT`, and the keyspaces with their keys.
+//! Maps the numbered databases of `SELECT` to the keyspaces that store their keys.
 //!
 //! ```text
 //!  database 0 ─▶ keyspace 0 `default`      SWAPDB exchanges two of these arrows, and the names of
@@ -6,12 +6,14 @@
 //!  …
 //! ```
 //!
-//! Each database has a [staged](Database::staged) twin, for a replacement of all data. A single server creates its keyspace
-//! when it is needed.
+//! Each database has a [staged](Database::staged) counterpart, which receives the new keys while
+//! the whole dataset is being replaced. A standalone server creates the staging keyspaces on
+//! demand.
 //!
 //! # Invariants
-//! - In a cluster, each database has the keyspace with its own number, because log entries contain
-//!   that number. The same holds for the keyspace `elements`.
+//! - In a cluster, each database uses the keyspace with its own number, because replicated log
+//!   entries refer to keyspaces by number. The `elements` keyspace has a fixed number for the same
+//!   reason.
 
 mod renamed;
 mod swapped;
@@ -32,40 +34,42 @@ const INTERRUPTED: &str =
 #[derive(Debug)]
 pub struct Databases {
     keyspaces: Box<[Keyspace]>,
-    /// For each database, the index of its keyspace.
+    /// Maps each database number to an index into `keyspaces`.
     places: Box<[AtomicU16]>,
-    /// For each database, the keyspace of its staged twin.
+    /// The staging keyspace of each database, used while the dataset is being replaced.
     staged: Box<[OnceLock<Keyspace>]>,
-    /// The keyspace with the elements of the large collections of all databases.
+    /// The keyspace that holds the elements of large collections, shared by all databases.
     elements: Keyspace,
     /// Number of databases that clients can select.
     count: u16,
 }
 
-/// Why the databases of a store cannot be opened.
+/// An error from opening the databases of a store.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error(transparent)]
     Store(#[from] aryavarth::Error),
-    /// The store cannot belong to a cluster.
+    /// The store cannot be used by a cluster node.
     #[error("{0}")]
     Cluster(&'static str),
-    /// The text says what to do.
+    /// The existing data needs the operator's attention. The message explains what to do.
     #[error("{0}")]
     OldData(&'static str),
 }
 
 impl Databases {
-    /// Opens the databases of a single server, and creates their keyspaces.
+    /// Opens the databases of a standalone server, creating their keyspaces if necessary.
     ///
     /// # Errors
-    /// If the store cannot create a keyspace.
+    /// Fails if the store cannot create a keyspace.
     pub fn open(store: &KvStore, count: u16) -> Result<Databases, OpenError> {
         swapped::finish_moves(store)?;
-        // An interrupted replacement may have more databases than clients can select now.
+        // An interrupted dataset replacement may have staged more databases than are configured
+        // now.
         let opened = staged_with_keys(store).map(|it| it.unstaged().0 + 1).fold(count, u16::max);
         let keyspaces = match open_all(store, opened) {
-            // An application has keyspaces of its own in the store. Here, any numbers will do.
+            // An application has created its own keyspaces in this store. A standalone server can
+            // use whichever numbers are free.
             Err(aryavarth::Error::TooManyKeyspaces { .. }) => (0..opened)
                 .map(|number| store.keyspace(&Database(number).keyspace_name(), Keyspace::hashed()))
                 .collect::<aryavarth::Result<_>>()?,
@@ -74,11 +78,12 @@ impl Databases {
         Databases::of(store, keyspaces, count)
     }
 
-    /// Opens the databases of a node. All nodes have the same ones, however many clients can
-    /// select.
+    /// Opens the databases of a cluster node. All nodes open the same databases, regardless of how
+    /// many clients may select.
     ///
     /// # Errors
-    /// As [`open`](Databases::open), and if the keyspaces have other numbers than on other nodes.
+    /// Fails like [`open`](Databases::open), and also if the keyspace numbers would differ from
+    /// those on other nodes.
     pub fn open_in_cluster(store: &KvStore, count: u16) -> Result<Databases, OpenError> {
         let is_single = store.replicated_shards().is_empty();
         if is_single && staged_with_keys(store).next().is_some() {
@@ -107,7 +112,7 @@ impl Databases {
         store.numbered_keyspaces(&staged, Keyspace::hashed())?;
         databases.all().try_for_each(|database| databases.open_staged(store, database))?;
         if is_single && !databases.elements.is_empty() {
-            // A single server has used the store that founds this cluster.
+            // The cluster is being bootstrapped from the store of a standalone server.
             renamed::copy_to_slots(store, &databases.elements, &databases.keyspaces)?;
         }
         Ok(databases)
@@ -126,10 +131,10 @@ impl Databases {
         Ok(databases)
     }
 
-    /// Opens the staged twin of a database, and creates its keyspace if necessary.
+    /// Opens the staging keyspace of a database, creating it if necessary.
     ///
     /// # Errors
-    /// If the store cannot create a keyspace.
+    /// Fails if the store cannot create the keyspace.
     pub fn open_staged(&self, store: &KvStore, database: Database) -> aryavarth::Result<()> {
         let number = database.staged().keyspace_number();
         let name = database.staged().keyspace_name();
@@ -138,17 +143,17 @@ impl Databases {
         Ok(())
     }
 
-    /// The keyspace of the staged twin of a database, if it is open.
+    /// Returns the staging keyspace of a database, if it has been opened.
     pub fn staged(&self, database: Database) -> Option<&Keyspace> {
         self.staged.get(usize::from(database.unstaged().0))?.get()
     }
 
-    /// The staged databases that may have keys.
+    /// Returns the staged databases that may contain keys.
     pub fn all_staged(&self) -> Vec<Database> {
         self.all().filter(|it| self.staged(*it).is_some()).map(Database::staged).collect()
     }
 
-    /// The keyspace with this number, if it is that of a database or of its staged twin.
+    /// Returns the keyspace with the given number, if it belongs to a regular or staged database.
     pub fn numbered(&self, number: KeyspaceNumber) -> Option<&Keyspace> {
         match is_staged(number) {
             true => self.staged(Database(number.0)),
@@ -156,29 +161,30 @@ impl Databases {
         }
     }
 
-    /// The elements of the large collections of all databases.
+    /// Returns the keyspace that holds the elements of all large collections.
     pub fn elements(&self) -> &Keyspace {
         &self.elements
     }
 
-    /// The database with this number, if clients can select it.
+    /// Returns the database with the given number, if clients may select it.
     pub fn find(&self, number: i64) -> Option<Database> {
         let number = u16::try_from(number).ok()?;
         (number < self.count).then_some(Database(number))
     }
 
-    /// All databases that may have keys.
+    /// Iterates over all databases that may contain keys.
     pub fn all(&self) -> impl Iterator<Item = Database> + use<> {
         (0..self.places.len() as u16).map(Database)
     }
 
-    /// Estimated number of keys in all databases, including expired ones that were not yet removed. The
-    /// statistics of the store also count the elements of large collections.
+    /// Returns the estimated number of keys in all databases, including expired keys that have not
+    /// been removed yet. Unlike the store's statistics, this excludes the elements of large
+    /// collections.
     pub fn key_count(&self) -> u64 {
         self.all().map(|database| self.keyspace(database).estimated_len()).sum()
     }
 
-    /// The keyspace of a database.
+    /// Returns the keyspace that currently backs `database`.
     #[inline]
     pub fn keyspace(&self, database: Database) -> &Keyspace {
         match self.places.get(usize::from(database.0)) {
@@ -189,15 +195,15 @@ impl Databases {
         }
     }
 
-    /// The database with this keyspace.
+    /// Returns the database that is currently backed by the given keyspace.
     pub fn of_keyspace(&self, number: KeyspaceNumber) -> Option<Database> {
         self.all().find(|database| self.keyspace(*database).number() == number)
     }
 
-    /// Exchanges the keys of two databases. The caller has locked all keys.
+    /// Swaps the contents of two databases. The caller must have locked all keys.
     ///
     /// # Errors
-    /// If the store cannot save that.
+    /// Fails if the store cannot persist the swap.
     pub fn swap(&self, store: &KvStore, one: Database, other: Database) -> aryavarth::Result<()> {
         if one == other {
             return Ok(());
@@ -210,7 +216,8 @@ impl Databases {
     }
 }
 
-/// Adds a key to another keyspace, which then owns the elements of its collection. The value is the last operation.
+/// Adds operations to `batch` that copy a key into the keyspace `to`. The copy takes ownership of
+/// the elements of a large collection. The value is written by the last operation.
 pub fn copy_entry(entry: &EntryRef<'_>, to: KeyspaceNumber, batch: &mut WriteBatch) {
     let EntryRef { key, value, tag, expires_at, .. } = *entry;
     if let Some(id) = CollectionId::of_record(tag, value) {
@@ -219,7 +226,8 @@ pub fn copy_entry(entry: &EntryRef<'_>, to: KeyspaceNumber, batch: &mut WriteBat
     batch.in_keyspace(to).push(key, Effect::Set { value, tag, expires_at });
 }
 
-/// Opens the keyspaces of the first databases, each with the number that it has in a cluster.
+/// Opens the keyspaces of the first `count` databases, using the keyspace numbers that a cluster
+/// requires.
 fn open_all(store: &KvStore, count: u16) -> aryavarth::Result<Vec<Keyspace>> {
     let databases = (0..count).map(Database);
     let wanted = databases.map(|it| (it.keyspace_number(), it.keyspace_name()));

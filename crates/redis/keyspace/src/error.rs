@@ -1,4 +1,4 @@
-//! Errors of commands, with the texts of Redis.
+//! Command errors, whose messages match those of Redis.
 
 use std::borrow::Cow;
 
@@ -9,24 +9,27 @@ use aryavarth_types::hyperloglog::HyperLogLogError;
 use aryavarth_types::integer;
 use aryavarth_write_path::BatchError;
 
-/// Why a request must run again from its start. The run so far is undone.
+/// The reason why a request must be rolled back and run again from the start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
-    /// Records that are not in memory. Another thread fetches them.
+    /// The request needs records that are not in memory, which another thread will fetch.
     Records,
-    /// Reads that wait for the disk, because they are too many to repeat after a miss.
+    /// The request must block on disk reads, because it reads too many records to restart after a
+    /// cache miss.
     BlockingReads,
-    /// The lock that keeps a follower from applying entries, because it reads several records.
+    /// The request reads several records on a follower, so it needs the lock that pauses the
+    /// application of log entries.
     RecordsLock,
-    /// A thread that serves no other client, because it takes long or must wait.
+    /// The request is slow or must block, so it needs a thread that serves no other client.
     OtherThread,
-    /// Another turn, after the other connections of its worker.
+    /// The request must yield until its worker has served the other connections.
     NextTurn,
-    /// The libraries of functions. Another thread loads them.
+    /// The request needs the function libraries, which another thread will load.
     Catalog,
 }
 
-/// Why a command failed. The reply is its text, which begins with the code.
+/// The reason why a command failed. Its message starts with the error code and is sent as the
+/// reply.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CommandError {
     /// An option is unknown, or contradicts another.
@@ -41,7 +44,7 @@ pub enum CommandError {
     /// There are too few or too many arguments.
     #[error("ERR wrong number of arguments for '{0}' command")]
     WrongArguments(&'static str),
-    /// The deadline is out of range.
+    /// The expiration time is out of range.
     #[error("ERR invalid expire time in '{0}' command")]
     InvalidExpiry(&'static str),
     /// The key does not exist.
@@ -66,16 +69,16 @@ pub enum CommandError {
     /// The search indexes exceed their memory limit, on this node or on another one.
     #[error("{0}")]
     SearchMemory(Cow<'static, str>),
-    /// The command had no effect. Another attempt may succeed, at the leader of the shard or later.
+    /// The command had no effect, and may succeed if it is retried later or on the shard's leader.
     #[error("{0}")]
     Retry(Cow<'static, str>),
-    /// The server runs the request again, so the client gets no reply yet.
+    /// The server will run the request again, so the client gets no reply yet.
     #[error("TRYAGAIN The request was interrupted; nothing was written")]
     Again(Needs),
-    /// The request has met a limit that Redis does not have. Applications do not expect this error.
+    /// The request hit a limit that Redis does not have, so applications do not expect this error.
     #[error("{0}")]
     Limit(Cow<'static, str>),
-    /// Another text, with its code.
+    /// Any other error message, including its error code.
     #[error("{0}")]
     Text(Cow<'static, str>),
     /// The write was refused, or its outcome is unknown.
@@ -112,29 +115,31 @@ impl From<SetError> for CommandError {
 }
 
 impl CommandError {
-    /// A fixed text, with its code: `ERR …`.
+    /// Creates an error from a static message that starts with an error code, such as `ERR`.
     pub const fn text(text: &'static str) -> CommandError {
         CommandError::Text(Cow::Borrowed(text))
     }
 
-    /// A fixed text, with its code, for a command that had no effect and may be sent again.
+    /// Creates an error for a command that had no effect and is safe to retry. `text` must start
+    /// with the error code.
     pub const fn retry(text: &'static str) -> CommandError {
         CommandError::Retry(Cow::Borrowed(text))
     }
 
-    /// A fixed text, with its code, for a [limit](CommandError::Limit) of this server.
+    /// Creates an error for a [limit](CommandError::Limit) specific to this server. `text` must
+    /// start with the error code.
     pub const fn limit(text: &'static str) -> CommandError {
         CommandError::Limit(Cow::Borrowed(text))
     }
 
-    /// The same text as a [limit](CommandError::Limit) of this server.
+    /// Converts this error into a [limit](CommandError::Limit) error with the same message.
     #[must_use]
     pub fn into_limit(self) -> CommandError {
         CommandError::Limit(self.to_string().into())
     }
 
-    /// Whether it stops and undoes the whole script or transaction of its command. The errors that
-    /// Redis has too undo nothing.
+    /// Returns whether this error aborts and rolls back the enclosing script or transaction. Errors
+    /// that also exist in Redis roll back nothing.
     pub fn undoes_unit(&self) -> bool {
         matches!(
             self,
@@ -150,8 +155,8 @@ impl CommandError {
         )
     }
 
-    /// Whether the command had no effect and may be sent again. The text does not say so: a script
-    /// can return any text after it has written.
+    /// Returns whether the command had no effect and is safe to retry. This cannot be inferred from
+    /// the message, because a script can return any error text after it has written.
     pub fn may_retry(&self) -> bool {
         matches!(
             self,
@@ -161,12 +166,12 @@ impl CommandError {
         )
     }
 
-    /// The text of another error, with the code `ERR`.
+    /// Creates an error whose message is the code `ERR` followed by `reason`.
     pub fn because(reason: impl std::fmt::Display) -> CommandError {
         CommandError::new(format!("ERR {reason}"))
     }
 
-    /// The error for an unknown subcommand, or for one with invalid options.
+    /// Creates the error for an unknown subcommand, or for one with invalid options.
     pub fn wrong_subcommand(container: &str, subcommand: &[u8]) -> CommandError {
         CommandError::new(format!(
             "ERR unknown subcommand or wrong number of arguments for '{}'. Try {container} HELP.",
@@ -174,7 +179,7 @@ impl CommandError {
         ))
     }
 
-    /// A formatted text, with its code.
+    /// Creates an error from a formatted message, which must start with the error code.
     pub fn new(text: impl Into<String>) -> CommandError {
         CommandError::Text(Cow::Owned(text.into()))
     }
@@ -183,80 +188,87 @@ impl CommandError {
 pub const RESERVED: CommandError =
     CommandError::limit("ERR keys that begin with \\0aryavarth\\0 are the server's own");
 
-/// The reply while a node starts, or the data of a Redis is loaded. Client libraries repeat the command.
+/// The error returned while a node is starting or loading a Redis dataset. Client libraries retry
+/// the command.
 pub const LOADING: CommandError =
     CommandError::retry("LOADING Redis is loading the dataset in memory");
 
-/// The reply to a command that writes, while the server follows a Redis.
+/// The error returned for writes while the server is a replica of a Redis primary.
 pub const READ_ONLY_REPLICA: CommandError =
     CommandError::text("READONLY You can't write against a read only replica.");
 
-/// The reply of a replica that may serve no stale data, while it lacks its link.
+/// The error returned by a replica that is disconnected from its primary and may not serve stale
+/// data.
 pub const MASTER_DOWN: CommandError = CommandError::text(
     "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.",
 );
 
-/// The reply to a write while fewer replicas follow than `min-replicas-to-write` asks for.
+/// The error returned for writes while there are fewer replicas than `min-replicas-to-write`
+/// requires.
 pub const NO_REPLICAS: CommandError =
     CommandError::text("NOREPLICAS Not enough good replicas to write.");
 
-/// The reply of a command that stores something while the data exceeds `maxmemory`.
+/// The error returned for commands that add data while the dataset exceeds `maxmemory`.
 pub const OUT_OF_MEMORY: CommandError =
     CommandError::text("OOM command not allowed when used memory > 'maxmemory'.");
 
-/// The same while the index exceeds its room. Clients know the beginning of the text.
+/// The error returned for commands that add data while the index exceeds its limit. It starts like
+/// the Redis `OOM` error, so that clients recognize it.
 pub const INDEX_FULL: CommandError = CommandError::text(
     "OOM command not allowed when used memory > 'index-memory': too many keys and elements. \
      Delete some, lower changes-keep, or give the server more memory.",
 );
 
-/// The reply of a command that stores something while the files of the store fill the memory.
+/// The error returned for commands that add data when the store's in-memory files have filled the
+/// available memory.
 pub const FILES_FILL_MEMORY: CommandError = CommandError::text(
     "OOM command not allowed when used memory > the memory of the server: its files are in memory. \
      Delete keys, or give the server more memory or a disk with free space.",
 );
 
-/// The reply to a command that would copy too much.
+/// The error returned for a command that would exceed the client memory budget.
 pub const NO_MEMORY: CommandError = CommandError::limit(NO_MEMORY_TEXT);
 pub const NO_MEMORY_TEXT: &str =
     "ERR The command needs more memory than is left for clients (maxmemory-clients)";
 
-/// Ends the long work of a client whose connection is closed. No client reads it.
+/// The error that cancels long-running work after its client has disconnected. No client ever
+/// receives it.
 pub const DISCONNECTED: CommandError = CommandError::limit("ERR client disconnected");
 
-/// The reply to another node in place of one that is too long.
+/// The error sent to another node in place of a reply that is too long.
 pub const LONG_REPLY: CommandError = CommandError::text(
     "ERR The reply is longer than client-output-buffer-limit or the memory of all clients allows",
 );
 
-/// The reply in place of one that is too long, if the request has written. A popped element exists only in its reply.
+/// The error that replaces an oversized reply to a write. The write is rolled back, because a
+/// popped element would otherwise be lost with the reply.
 pub const LONG_REPLY_OF_WRITE: CommandError = CommandError::limit(
     "ERR The reply is longer than client-output-buffer-limit or maxmemory-clients allows; nothing \
      was written",
 );
 
-/// The reply if the leadership was lost during a command that has written nothing.
+/// The error returned when leadership is lost during a command that has written nothing.
 pub const LOST: CommandError =
     CommandError::retry("TRYAGAIN Leadership changed; nothing was written");
 
-/// The reply of a script that waited in vain for earlier writes of its shard.
+/// The error returned when a script times out waiting for earlier writes in its shard to commit.
 pub const SCRIPT_NOT_RUN: CommandError =
     CommandError::retry("TRYAGAIN Earlier writes are not committed yet; the script has not run");
 
-/// The last reply of a connection whose command has read a malformed value. The reply to the command
-/// would be shorter or longer than it states.
+/// The error sent before closing a connection whose command read a malformed value, which would
+/// have made the reply differ from its declared length.
 pub const WRONG_LENGTH: CommandError =
     CommandError::text("ERR a stored value is malformed; the connection is closed");
 
 pub const IN_TRANSACTION: CommandError =
     CommandError::text("ERR Command not allowed inside a transaction");
 
-/// The reply to the smallest integer, in an argument whose sign selects a mode.
+/// The error for `i64::MIN` in an argument whose sign selects a mode.
 pub const BEYOND_RANGE: CommandError = CommandError::text(
     "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
 );
 
-/// The first 128 bytes of an argument, for the text of an error.
+/// Returns the first 128 bytes of an argument, for quoting in an error message.
 pub fn clipped(word: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(&word[..word.len().min(128)])
 }
@@ -264,10 +276,10 @@ pub fn clipped(word: &[u8]) -> Cow<'_, str> {
 /// Parses an integer argument.
 ///
 /// # Errors
-/// [`CommandError::NotAnInteger`].
+/// Returns [`CommandError::NotAnInteger`] if the argument is not a valid `i64`.
 pub fn parse_integer(word: &[u8]) -> Result<i64, CommandError> {
     integer::parse_i64(word).ok_or(CommandError::NotAnInteger)
 }
 
-/// The result of a command, which has written its reply if it succeeded.
+/// The result of a command. On success, the command has already written its reply.
 pub type CommandResult = Result<(), CommandError>;

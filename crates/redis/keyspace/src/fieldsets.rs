@@ -1,23 +1,25 @@
-//! The fieldsets of a connection: names of fields that it has prepared for `HIMPORT SET`.
+//! Per-connection fieldsets, which are lists of field names that a client has prepared for
+//! `HIMPORT SET`.
 
 use std::collections::BTreeMap;
 
 use aryavarth_resp::{Args, OwnedRequest};
 
-/// The number of the first field in `HIMPORT PREPARE name field [field …]`.
+/// The argument index of the first field in `HIMPORT PREPARE name field [field …]`.
 const FIRST_FIELD: usize = 3;
 
 #[derive(Debug)]
 pub struct Fieldset {
-    /// The whole request that has prepared it.
+    /// The complete `HIMPORT PREPARE` request that defined this fieldset.
     request: OwnedRequest,
-    /// The numbers of the fields, from 0 on, in the order in which Redis returns them: by length,
-    /// and then by bytes.
+    /// Zero-based field indexes in the order in which Redis returns the fields: by length, then
+    /// lexicographically.
     order: Vec<usize>,
 }
 
 impl Fieldset {
-    /// `request` is `HIMPORT PREPARE name field [field …]`. `None` if a field is repeated.
+    /// Creates a fieldset from an `HIMPORT PREPARE name field [field …]` request. Returns `None` if
+    /// a field is repeated.
     pub fn new(request: Args<'_>) -> Option<Fieldset> {
         let names = request.from(FIRST_FIELD);
         let mut order: Vec<usize> = (0..names.len()).collect();
@@ -30,13 +32,13 @@ impl Fieldset {
         (!repeats).then(|| Fieldset { request: OwnedRequest::copy(request), order })
     }
 
-    /// The request that prepares the same fieldset on another connection.
+    /// Returns the request that prepares the same fieldset on another connection.
     pub fn request(&self) -> Args<'_> {
         self.request.args()
     }
 
-    /// The fields with these values, which are in the order of the request. `None` if there are not
-    /// as many values as fields.
+    /// Pairs each field with its value. `values` must be in the order in which the fields were
+    /// prepared. Returns `None` if the counts differ.
     pub fn with_values<'a>(
         &'a self,
         values: Args<'a>,
@@ -64,26 +66,26 @@ impl Fieldsets {
         self.by_name.get(name)
     }
 
-    /// Adds a fieldset, or replaces the one of that name.
+    /// Adds a fieldset, replacing any existing one with the same name.
     pub fn insert(&mut self, name: &[u8], fieldset: Fieldset) {
         self.remove(name);
         self.memory += name.len() + fieldset.memory();
         self.by_name.insert(name.into(), fieldset);
     }
 
-    /// Returns whether there was one of that name.
+    /// Removes the named fieldset, and returns whether it existed.
     pub fn remove(&mut self, name: &[u8]) -> bool {
         let removed = self.by_name.remove(name);
         self.memory -= removed.as_ref().map_or(0, |fieldset| name.len() + fieldset.memory());
         removed.is_some()
     }
 
-    /// Removes all. Returns how many there were.
+    /// Removes all fieldsets, and returns how many there were.
     pub fn clear(&mut self) -> usize {
         std::mem::take(self).by_name.len()
     }
 
-    /// In bytes.
+    /// Returns the memory used by the fieldsets, in bytes.
     pub fn memory(&self) -> usize {
         self.memory
     }

@@ -1,27 +1,30 @@
-//! What the data needs of its server. A plain read or write calls none of it.
+//! The callbacks through which the keyspace layer reaches the server. An ordinary read or write
+//! uses none of them.
 
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::Database;
 use aryavarth_write_path::{ClientId, QueueId};
 
 pub trait Host: Send + Sync {
-    /// Publishes a keyspace event that belongs to no write. That of a script or a transaction waits
-    /// for its commit.
+    /// Publishes a keyspace event that is not tied to a write. Inside a script or transaction, the
+    /// event is held until the commit.
     fn publish_event(&self, class: KeyEvents, event: &'static str, database: Database, key: &[u8]);
 
-    /// Whether workers cannot keep up with the messages for clients.
+    /// Returns whether the workers are falling behind in delivering messages to clients.
     fn is_congested(&self) -> bool;
 
-    /// Called when a client writes a key, and wants no invalidation for that.
+    /// Records that `client` wrote `key` and does not want an invalidation message for its own
+    /// write.
     fn note_own_write(&self, client: ClientId, key: &[u8]);
 
-    /// Wakes all workers, so that they retry the commands that wait for a lock or for the eviction.
+    /// Wakes all workers, so that they retry the commands that are waiting for a lock or for
+    /// eviction.
     fn wake_workers(&self);
 
-    /// Asks a worker to serve the commands that wait for written keys of this queue.
+    /// Asks a worker to serve the clients that are blocked on recently written keys of this queue.
     fn serve_waiters(&self, queue_id: QueueId);
 
-    /// Whether the server loads data or follows a source. It must then keep all keys: a later command of
-    /// the source would rebuild only a part of an evicted one.
+    /// Returns whether eviction is suspended because the server is loading data or replicating. A
+    /// later replayed command would recreate only part of an evicted key.
     fn suspends_eviction(&self) -> bool;
 }

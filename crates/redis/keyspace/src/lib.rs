@@ -1,4 +1,9 @@
-//! The keys of a server, and all that reads or changes them. It knows no sockets, sessions or commands.
+//! The keyspace layer, through which the server reads and writes all keys. It knows nothing about
+//! sockets, sessions or individual commands.
+//!
+//! The engine stores plain records, whereas commands operate on strings, hashes, lists and other
+//! data types. This crate bridges the two with a handle for each type. It also implements numbered
+//! databases, eviction, background cleanup and the change stream.
 //!
 //! ```text
 //!  command ─▶ Context ─▶ handles ─┬─ reads ──▶ uncommitted effects, then the store
@@ -6,8 +11,12 @@
 //!  eviction, sweep ─ in the background ──────▶ write queue
 //! ```
 //!
-//! The server owns the [`Data`], and implements [`Host`] for it. A command gets only a [`Context`],
-//! which gives access to neither.
+//! A command does not write to the store directly. `HSET`, for example, opens its key as a hash and
+//! stages the changed records in the write queue of the key's shard. A later command can see those
+//! records before they are committed, in which case its reply is held until their batch commits.
+//!
+//! The server owns the [`Data`] and implements [`Host`] for it. A command receives only a
+//! [`Context`], which exposes neither of them.
 
 #![allow(missing_docs, reason = "only the server uses this crate")]
 #![allow(clippy::len_without_is_empty, reason = "a key never has an empty collection")]

@@ -1,10 +1,11 @@
-//! The total memory of all clients: their buffers, and what their commands use.
+//! Accounts for the total memory of all clients, including their buffers and their running
+//! commands.
 //!
-//! | type | counts | for |
+//! | type | what it counts | used for |
 //! |---|---|---|
-//! | [`Metered`] | what the allocator measures on one thread | a command or a search while it runs |
-//! | [`Charge`] | what its owner declares | the writes of a unit; tasks that move between threads |
-//! | [`Held`] | a fixed amount | what outlives its command |
+//! | [`Metered`] | allocations measured on one thread | a running command or search |
+//! | [`Charge`] | amounts declared by its owner | a request's writes; tasks that move between threads |
+//! | [`Held`] | a fixed amount | memory that outlives its command |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,30 +13,33 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use aryavarth_base::heap::HeapMeter;
 use aryavarth_resp::{Budget, Reply};
 
-/// Memory that each command may use without a charge, in bytes. So small commands work on a server
-/// whose clients use all their memory.
+/// Bytes that each command may use without being charged, so that small commands still work when
+/// the client budget is exhausted.
 const FREE: usize = 1 << 20;
 
-/// The part of the usable memory for all clients, until the server has planned its memory budget.
+/// Clients may use `1 / DEFAULT_PART` of the usable memory until the server has computed its memory
+/// budget.
 const DEFAULT_PART: u64 = 4;
-/// A cache evicts keys for the sake of its clients only if they need at most 1/n of the memory.
+/// A cache evicts keys to make room for its clients only if they need at most `1 / DEMAND_PART` of
+/// the memory.
 const DEMAND_PART: u64 = 6;
 
 /// The total memory of all clients' buffers, as last updated by their workers.
 #[derive(Debug)]
 pub struct ClientMemory {
     total: AtomicUsize,
-    /// The highest total since [`take_peak`](ClientMemory::take_peak).
+    /// The highest total since the last call to [`take_peak`](ClientMemory::take_peak).
     peak: AtomicUsize,
-    /// The limit if none is set.
+    /// The limit in bytes that applies when `maxmemory-clients` is not set.
     default_limit: AtomicUsize,
-    /// See [`take_demand`](ClientMemory::take_demand).
+    /// The highest total that clients have requested since the last call to
+    /// [`take_demand`](ClientMemory::take_demand).
     demand: AtomicUsize,
     usable: u64,
 }
 
 impl ClientMemory {
-    /// `usable` is the memory that the process can use, in bytes.
+    /// Creates the client memory accounting for a process that can use `usable` bytes.
     pub fn new(usable: u64) -> ClientMemory {
         let default_limit = usize::try_from(usable / DEFAULT_PART).unwrap_or(usize::MAX);
         ClientMemory {
@@ -75,40 +79,44 @@ impl ClientMemory {
         }
     }
 
-    /// The memory that the process can use, in bytes.
+    /// Returns the memory that the process can use, in bytes.
     pub fn usable(&self) -> u64 {
         self.usable
     }
 
-    /// See [`memory_for_input`].
+    /// Returns the memory limit for one item read from a file or a replication source. See
+    /// [`memory_for_input`].
     pub(crate) fn for_input(&self) -> u64 {
         memory_for_input(self.usable)
     }
 
-    /// What replies take their memory from. `limit` is `maxmemory-clients`.
+    /// Returns the shared budget to which replies are charged. `limit` is the value of
+    /// `maxmemory-clients`.
     pub fn budget(&self, limit: Option<usize>) -> Budget<'_> {
         let limit = limit.unwrap_or_else(|| self.default_limit.load(Ordering::Relaxed));
         Budget { used: &self.total, limit }
     }
 
-    /// Begins to charge a command with memory besides its reply. `limit` is `maxmemory-clients`.
+    /// Returns a guard for charging memory that a command uses in addition to its reply. `limit` is
+    /// the value of `maxmemory-clients`.
     pub fn charge(&self, limit: Option<usize>) -> Charge<'_> {
         Charge { memory: self, budget: self.budget(limit), taken: 0, left: FREE }
     }
 
-    /// Begins to measure the memory of a command on this thread. `limit` is `maxmemory-clients`.
+    /// Starts measuring a command's allocations on this thread. `limit` is the value of
+    /// `maxmemory-clients`.
     #[inline]
     pub fn metered(&self, limit: Option<usize>) -> Metered<'_> {
         Metered { charge: self.charge(limit), meter: HeapMeter::start(), covered: 0 }
     }
 
-    /// Counts `bytes` until the result is dropped.
+    /// Adds `bytes` to the total until the returned guard is dropped.
     pub fn hold(self: &Arc<Self>, bytes: usize) -> Held {
         self.change(0, bytes);
         Held { memory: Arc::clone(self), bytes }
     }
 
-    /// Ends the charge of a reply, as the buffer belongs to a client from now on.
+    /// Releases a reply's charge, because its buffer is accounted to the client from now on.
     #[inline]
     pub fn hand_over(&self, reply: &Reply<'_>) {
         if reply.charged() > 0 {
@@ -128,7 +136,7 @@ impl ClientMemory {
         }
     }
 
-    /// In bytes.
+    /// Returns the total memory used by all clients, in bytes.
     pub fn total(&self) -> usize {
         self.total.load(Ordering::Relaxed)
     }
@@ -139,7 +147,7 @@ impl ClientMemory {
     }
 }
 
-/// Memory that counts after its command has ended.
+/// A guard for memory that still counts towards the client total after its command has finished.
 #[derive(Debug)]
 pub struct Held {
     memory: Arc<ClientMemory>,
@@ -152,19 +160,20 @@ impl Drop for Held {
     }
 }
 
-/// Declared memory. It is given back when this is dropped.
+/// An explicit charge against the client memory budget, which is released on drop.
 #[derive(Debug)]
 pub struct Charge<'m> {
     memory: &'m ClientMemory,
     budget: Budget<'m>,
     /// Bytes that this charge has added to the total of all clients.
     taken: usize,
-    /// Bytes that the command may use before it takes more.
+    /// Bytes that the command can still use before it must draw more from the shared budget.
     left: usize,
 }
 
 impl Charge<'_> {
-    /// Called before so many further bytes are allocated. Returns `false` if clients may not use them.
+    /// Charges `bytes` ahead of an allocation. Returns `false` if that would exceed the client
+    /// memory budget.
     #[inline]
     pub fn take(&mut self, bytes: usize) -> bool {
         match self.left.checked_sub(bytes) {
@@ -191,7 +200,7 @@ impl Charge<'_> {
         true
     }
 
-    /// Counts bytes that cannot be refused, even beyond the limit.
+    /// Charges `bytes` unconditionally, even if that exceeds the limit.
     pub fn force(&mut self, bytes: usize) {
         if !self.take(bytes) {
             self.budget.used.fetch_add(bytes, Ordering::Relaxed);
@@ -199,19 +208,19 @@ impl Charge<'_> {
         }
     }
 
-    /// Bytes that count for all clients.
+    /// Returns the bytes that this charge has drawn from the shared budget.
     pub fn taken(&self) -> usize {
         self.taken
     }
 
-    /// Gives back what was taken since [`taken`](Charge::taken) returned `kept`.
+    /// Releases everything charged since [`taken`](Charge::taken) returned `kept`.
     pub fn shrink_to(&mut self, kept: usize) {
         let freed = self.taken.saturating_sub(kept);
         self.budget.used.fetch_sub(freed, Ordering::Relaxed);
         self.taken -= freed;
     }
 
-    /// Gives everything back.
+    /// Releases the whole charge.
     #[inline]
     pub fn end(&mut self) {
         if self.taken > 0 {
@@ -227,31 +236,33 @@ impl Drop for Charge<'_> {
     }
 }
 
-/// The measured memory of a command, besides its reply. Its peak counts until the command ends.
+/// Measures the memory that a command allocates, excluding its reply. The peak stays charged until
+/// the command finishes.
 #[derive(Debug)]
 pub struct Metered<'m> {
     charge: Charge<'m>,
     meter: HeapMeter,
-    /// The most bytes that the command has needed so far, or may use without a charge.
+    /// The highest usage in bytes that has been approved so far, whether charged or free.
     covered: usize,
 }
 
 impl Metered<'_> {
-    /// Bytes that the command has allocated, and not freed.
+    /// Returns the bytes that the command has allocated and not yet freed.
     #[inline]
     pub fn used(&mut self) -> usize {
         self.meter.used()
     }
 
-    /// Covers what the command has allocated, and `bytes` that it allocates next. Returns `false` if
-    /// clients may not use that much.
+    /// Charges the command's current allocations plus `bytes` more. Returns `false` if that would
+    /// exceed the client memory budget.
     #[inline]
     pub fn reserve(&mut self, bytes: usize) -> bool {
         let total = self.used().saturating_add(bytes);
         self.cover(total)
     }
 
-    /// As [`reserve`](Metered::reserve), for a command that will have `total` bytes in all.
+    /// Like [`reserve`](Metered::reserve), but takes the `total` number of bytes that the command
+    /// will use.
     #[inline]
     pub fn cover(&mut self, total: usize) -> bool {
         let fits = total <= self.covered || self.charge.take(total - self.covered);
@@ -261,7 +272,7 @@ impl Metered<'_> {
         fits
     }
 
-    /// Refuses nothing during `work`, but counts it.
+    /// Runs `work` with the memory limit lifted. Its memory is still counted.
     #[inline]
     pub fn without_limit<R>(&mut self, work: impl FnOnce(&mut Self) -> R) -> R {
         let limit = std::mem::replace(&mut self.charge.budget.limit, usize::MAX);
@@ -270,30 +281,30 @@ impl Metered<'_> {
         result
     }
 
-    /// Allows `bytes` more without counting them.
+    /// Raises the command's free allowance by `bytes`.
     pub fn allow(&mut self, bytes: usize) {
         self.charge.left += bytes;
     }
 
-    /// Bytes that count for all clients.
+    /// Returns the bytes that the command has drawn from the shared budget.
     pub fn taken(&self) -> usize {
         self.charge.taken
     }
 
-    /// Gives everything back, and begins to measure the next command.
+    /// Releases the whole charge and starts measuring the next command.
     #[inline]
     pub fn restart(&mut self) {
         self.charge.end();
         (self.meter, self.covered) = (HeapMeter::start(), 0);
     }
 
-    /// A second handle, for a closure that cannot borrow this one.
+    /// Returns a second handle to this meter, for a closure that cannot borrow `self`.
     #[inline]
     pub fn split_off(&self) -> Self {
         Metered { charge: Charge { taken: 0, ..self.charge }, ..*self }
     }
 
-    /// Undoes [`split_off`](Metered::split_off).
+    /// Merges a handle created by [`split_off`](Metered::split_off) back into this one.
     #[inline]
     pub fn absorb(&mut self, mut other: Self) {
         self.charge.taken += std::mem::take(&mut other.charge.taken);
@@ -303,8 +314,9 @@ impl Metered<'_> {
     }
 }
 
-/// Maximum memory for one value, command or transaction of a file or a source, in bytes, if the process can
-/// use `usable` bytes. The limits for clients do not apply to them, and the server needs at least two more copies.
+/// Returns the memory limit in bytes for one value, command or transaction read from a file or a
+/// replication source. Client limits do not apply to these, and the server needs room for at least
+/// two more copies.
 pub fn memory_for_input(usable: u64) -> u64 {
     usable / 3
 }

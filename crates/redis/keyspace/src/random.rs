@@ -1,4 +1,5 @@
-//! Random numbers. No secret depends on them. Those of a simulation depend on its seed.
+//! Random numbers that are not used for anything security-sensitive. In a simulation, they are
+//! determined by its seed.
 
 use fastrand::Rng;
 
@@ -8,20 +9,21 @@ pub fn random() -> u64 {
         return number;
     }
     let mut bytes = [0; 8];
-    // No secret depends on these numbers, so the clock will do if the operating system has none.
+    // These numbers are not security-sensitive, so fall back to the clock if the operating system
+    // provides no randomness.
     match getrandom::fill(&mut bytes) {
         Ok(()) => u64::from_ne_bytes(bytes),
         Err(_) => aryavarth_base::clock::monotonic().as_nanos() as u64,
     }
 }
 
-/// A generator with a new seed. Needs no system call.
+/// Returns a freshly seeded random number generator, without making a system call.
 #[cfg(not(feature = "simulated-cluster"))]
 pub fn generator() -> Rng {
     Rng::new()
 }
 
-/// A generator whose seed depends on that of the simulation.
+/// Returns a random number generator whose seed is derived from the simulation's seed.
 #[cfg(feature = "simulated-cluster")]
 pub fn generator() -> Rng {
     Rng::with_seed(random())

@@ -1,5 +1,5 @@
-//! The keys that commands without key arguments cover: `DBSIZE SCAN KEYS RANDOMKEY FLUSHALL`. Most
-//! of them cover only those of the selected database.
+//! Determines which keys are covered by commands without key arguments, such as `DBSIZE`, `SCAN`,
+//! `KEYS`, `RANDOMKEY` and `FLUSHALL`. Most of these are also limited to the selected database.
 //!
 //! ```text
 //!  single server                     all keys
@@ -9,8 +9,8 @@
 //!  asked by a node that forwards     keys of the shards that it names
 //! ```
 //!
-//! A client that asks all nodes therefore sees each key once. Keys that the server stores for
-//! itself are never included.
+//! A client that queries every node therefore sees each key exactly once. The server's own reserved
+//! keys are never included.
 
 use std::time::Duration;
 
@@ -23,12 +23,13 @@ use crate::Data;
 use crate::cluster::Cluster;
 use crate::error::CommandError;
 
-/// The error for a client that would take the keys of one node for all.
+/// The error returned when a client would otherwise mistake one node's keys for the whole keyspace.
 pub const NEEDS_ALL_SHARDS: CommandError = CommandError::limit(
     "ERR this command covers all shards, and a transaction or a script only one: send it by itself",
 );
 
-/// A key that shares its slot with all keys that match `pattern`. `None` if their slots may differ.
+/// Returns a key in the same hash slot as all keys that match `pattern`, or `None` if their slots
+/// may differ.
 pub(crate) fn key_with_slot_of(pattern: &[u8]) -> Option<&[u8]> {
     match glob::prefix(pattern) {
         Prefix::Exact(key) => Some(key),
@@ -42,29 +43,30 @@ pub(crate) fn key_with_slot_of(pattern: &[u8]) -> Option<&[u8]> {
 pub enum ReadFrom {
     #[default]
     Leader,
-    /// The replica of its node, because of `replica-reads = "local"`. The client has not asked for that.
+    /// The replica on the client's own node, selected by `replica-reads = "local"` rather than by
+    /// the client.
     Local,
     /// Any replica that is fresh enough.
     Replicas {
-        /// Maximum staleness; `None` for the setting `replica-max-staleness`.
+        /// The maximum staleness, or `None` to use the `replica-max-staleness` setting.
         max_staleness: Option<Duration>,
     },
 }
 
-/// A set of keys.
+/// The set of keys that a keyspace-wide command covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// All keys of clients.
+    /// All keys except the server's reserved ones.
     All,
-    /// The keys of some shards.
+    /// Only the keys in the given shards.
     Shards(Shards),
 }
 
-/// Some shards.
+/// A subset of the cluster's shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shards {
     map: ShardMap,
-    /// Whether each shard is included, by its number; the meta group is number 0.
+    /// Whether each shard is included, indexed by shard number. Index 0 is the meta group.
     chosen: Box<[bool]>,
 }
 
@@ -77,7 +79,7 @@ impl Shards {
 }
 
 impl Scope {
-    /// The keys that a command covers, if its client reads from these replicas.
+    /// Returns the keys that a command covers, given its client's read preference.
     pub fn of(data: &Data, reads: ReadFrom) -> Scope {
         match reads {
             ReadFrom::Leader => Scope::led(data),
@@ -91,14 +93,13 @@ impl Scope {
         Scope::Shards(Shards::of(map, choose))
     }
 
-    /// The keys that this node may write: those of the shards it leads.
+    /// Returns the scope of the shards that this node leads and may therefore write to.
     pub fn led(data: &Data) -> Scope {
         Scope::by(data, |cluster, shard| cluster.leased_term(shard).is_some())
     }
 
-    /// Whether this node leads a shard that it may not write now, because the shard is being split
-    /// or the lease has expired. A command about all keys would silently miss the keys of that
-    /// shard.
+    /// Returns whether this node leads a shard that is temporarily unwritable because of a split or
+    /// an expired lease. A keyspace-wide command would silently miss that shard's keys.
     pub fn is_hindered(data: &Data) -> bool {
         data.cluster.as_ref().is_some_and(|cluster| {
             let map = cluster.shard_map();
@@ -106,19 +107,19 @@ impl Scope {
         })
     }
 
-    /// The keys of all shards that this node has a replica of.
+    /// Returns the scope of all shards for which this node holds a replica.
     pub fn held(data: &Data) -> Scope {
         Scope::by(data, |cluster, shard| cluster.has_replica(shard))
     }
 
     fn by(data: &Data, choose: impl Fn(&dyn Cluster, ShardId) -> bool) -> Scope {
         let Some(cluster) = data.cluster() else { return Scope::All };
-        // Before it is known which there are, none is here.
+        // Until the shard map is known, this node holds no shards, so any map will do.
         let map = cluster.shard_map().unwrap_or(Sharding::DEFAULT.first());
         Scope::Shards(Shards::of(map, |shard| choose(cluster, shard)))
     }
 
-    /// Number of shards. A single server has one.
+    /// Returns the number of shards in this scope, which is 1 on a standalone server.
     pub(crate) fn shard_count(&self) -> u64 {
         match self {
             Scope::All => 1,
@@ -126,7 +127,7 @@ impl Scope {
         }
     }
 
-    /// A hash of the included shards and their slots. `None` on a single server.
+    /// Returns a hash of the included shards' slot ranges, or `None` on a standalone server.
     pub fn fingerprint(&self) -> Option<u64> {
         let Scope::Shards(Shards { map, chosen }) = self else { return None };
         let mut hash = Xxh3Default::new();
@@ -138,7 +139,8 @@ impl Scope {
         Some(hash.digest())
     }
 
-    /// Whether no shard was split between two scopes.
+    /// Returns whether both scopes use the same shard map, meaning that no shard was split in
+    /// between.
     pub(crate) fn has_same_shards(&self, other: &Scope) -> bool {
         match (self, other) {
             (Scope::Shards(one), Scope::Shards(other)) => one.map == other.map,
@@ -146,7 +148,7 @@ impl Scope {
         }
     }
 
-    /// Whether a key is included.
+    /// Returns whether `key` is in this scope.
     #[inline]
     pub fn has(&self, key: &[u8]) -> bool {
         if reserved::is_reserved(key) {
@@ -161,14 +163,14 @@ impl Scope {
         }
     }
 
-    /// Returns the exact number of keys in a keyspace if this scope covers the whole store, so that
-    /// no scan is needed. Otherwise returns `None`.
+    /// Returns the exact number of keys in a keyspace if this scope covers the whole store, or
+    /// `None` if a scan is needed.
     ///
-    /// After blind writes, on a node as on a single server, this waits for the disk, because the
-    /// store has to verify whether those writes added keys or replaced them.
+    /// After blind writes, this blocks on the disk, because the store has to verify whether those
+    /// writes added keys or replaced them.
     ///
     /// # Errors
-    /// If the store cannot be read.
+    /// Fails if the store cannot be read.
     pub(crate) fn count_at_once(
         &self,
         data: &Data,
@@ -185,15 +187,15 @@ impl Scope {
         Ok(is_stable.then(|| records.saturating_sub(own_before)))
     }
 
-    /// The number of keys in a keyspace that the server stores for itself.
+    /// Returns the number of reserved keys in a keyspace, which the server stores for its own use.
     ///
     /// # Errors
-    /// If the store cannot be read.
+    /// Fails if the store cannot be read.
     pub(crate) fn own_keys(&self, keyspace: &Keyspace) -> aryavarth::Result<u64> {
         if keyspace.number() != KeyspaceNumber::DEFAULT {
             return Ok(0);
         }
-        // A node may have some from its time as a single server.
+        // A cluster node may still have this key from when it ran as a standalone server.
         let mut own = u64::from(keyspace.contains(reserved::FUNCTIONS)?);
         let Scope::Shards(Shards { map, .. }) = self else { return Ok(own) };
         own += u64::from(keyspace.contains(reserved::TOPOLOGY)?);

@@ -1,4 +1,5 @@
-//! The two steps of a graceful shutdown, for all threads that must notice them.
+//! Signals the two phases of a graceful shutdown to all threads: first the request to stop, and
+//! then the closing of connections.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -18,8 +19,8 @@ impl Shutdown {
         self.changed.notify_all();
     }
 
-    /// Whether the server was asked to stop. Until [`is_closing`](Shutdown::is_closing), a node still
-    /// answers: it first transfers its leaderships.
+    /// Returns whether a shutdown has been requested. A node keeps serving while it transfers its
+    /// leaderships, until [`is_closing`](Shutdown::is_closing) becomes true.
     pub fn is_requested(&self) -> bool {
         *self.is_requested.lock()
     }
@@ -29,7 +30,7 @@ impl Shutdown {
         self.changed.wait_while(&mut self.is_requested.lock(), |is_requested| !*is_requested);
     }
 
-    /// Blocks until the server is asked to stop, but at most for `span`. Returns whether it was asked.
+    /// Waits up to `span` for a shutdown request, and returns whether one was made.
     pub fn is_requested_within(&self, span: Duration) -> bool {
         let mut is_requested = self.is_requested.lock();
         self.changed.wait_while_for(&mut is_requested, |is_requested| !*is_requested, span);
@@ -42,12 +43,13 @@ impl Shutdown {
         self.changed.notify_all();
     }
 
-    /// Blocks until connections are being closed, but at most for `span`.
+    /// Waits up to `span` for the server to start closing connections.
     pub fn await_closing(&self, span: Duration) {
         self.changed.wait_while_for(&mut self.is_requested.lock(), |_| !self.is_closing(), span);
     }
 
-    /// Whether connections are being closed, so that long reads and scripts must end.
+    /// Returns whether connections are being closed, in which case long reads and scripts must
+    /// stop.
     pub fn is_closing(&self) -> bool {
         self.is_closing.load(Ordering::Acquire)
     }

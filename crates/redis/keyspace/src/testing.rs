@@ -1,4 +1,5 @@
-//! Data without a server, for the tests of this crate and of commands.
+//! Test helpers that create the keyspace layer without a server, for this crate and for command
+//! tests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +16,7 @@ use crate::databases::Databases;
 use crate::memory::ClientMemory;
 use crate::{Data, Host, Parts};
 
-/// A server without clients.
+/// A stub host that behaves like a server without clients.
 struct NoHost;
 
 impl Host for NoHost {
@@ -36,7 +37,7 @@ impl Host for NoHost {
     }
 }
 
-/// A log that commits batches at once, or refuses them while `refuses` is set.
+/// A log that commits batches immediately, or rejects them while `refuses` is set.
 pub struct RefusingLog {
     store: KvStore,
     pub refuses: AtomicBool,
@@ -62,7 +63,8 @@ impl Log for RefusingLog {
     }
 }
 
-/// Empty data on a simulated disk, and the log that `create` returns for its store.
+/// Creates an empty dataset on a simulated disk, and returns it with the log that `create` builds
+/// for its store.
 pub fn data_with_log<L: Log + 'static>(create: impl FnOnce(KvStore) -> L) -> (Data, Arc<L>) {
     let (parts, log) = parts_with_log(create);
     (Data::new(parts, NoHost), log)
@@ -87,7 +89,7 @@ pub fn parts_with_log<L: Log + 'static>(create: impl FnOnce(KvStore) -> L) -> (P
     (parts, log)
 }
 
-/// Tests may bypass the operations.
+/// Direct access to internals, for tests only.
 impl Data {
     pub fn store_for_tests(&self) -> &KvStore {
         &self.store
@@ -101,7 +103,7 @@ impl Data {
         self.write_queues = write_queues;
     }
 
-    /// As [`Data::set_limit`], but the thread that evicts keeps its settings.
+    /// Like [`Data::set_limit`], but leaves the eviction thread's settings unchanged.
     pub fn set_only_limit(&self, limit: Bytes, policy: EvictionPolicy) {
         self.limit.apply(self, limit, policy);
     }

@@ -1,4 +1,5 @@
-//! Takes and releases the [write locks](aryavarth_write_path::Locks) of queues, for threads other than workers.
+//! Acquires and releases [write locks](aryavarth_write_path::Locks) on keys, for threads other than
+//! workers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,10 +11,12 @@ use crate::Data;
 use crate::cluster::{Cluster, RecordsLock};
 use crate::error::{CommandError, LOST};
 
-/// Time for the commands that have waited for a lock to run, before their keys are locked again.
+/// How long to pause after releasing a lock, so that waiting commands can run before their keys are
+/// locked again.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// Bytes of a batch from which its proposal is announced. The log takes 10 ms or more for them.
+/// Batch size in bytes from which workers are warned that a proposal is slow. The log takes at
+/// least 10 ms for such a batch.
 const LONG_BATCH: u64 = 8 << 20;
 
 /// Number of attempts to lock the records of a shard, and the delay between them.
@@ -23,7 +26,7 @@ const LOCK_INTERVAL: Duration = Duration::from_micros(200);
 const PENDING_WRITES: CommandError =
     CommandError::retry("TRYAGAIN This node has pending writes and no majority; nothing was done");
 
-/// Keeps others from writing some keys of some queues, until it is dropped.
+/// A guard that prevents other commands from writing the locked keys until it is dropped.
 pub struct WriteLock<'s> {
     data: &'s Data,
     queue_ids: QueueIds,
@@ -31,10 +34,10 @@ pub struct WriteLock<'s> {
 }
 
 impl WriteLock<'_> {
-    /// Waits for the lock, and until all earlier writes have completed.
+    /// Acquires the lock, and then waits for all earlier writes to complete.
     ///
     /// # Errors
-    /// In a cluster, if earlier writes do not complete because a shard has no majority.
+    /// Fails in a cluster if earlier writes cannot complete because a shard has no quorum.
     pub fn take(
         data: &Data,
         queue_ids: QueueIds,
@@ -42,7 +45,8 @@ impl WriteLock<'_> {
     ) -> Result<WriteLock<'_>, CommandError> {
         let lock = WriteLock { data, queue_ids, locked: Arc::new(locked) };
         let queues = || lock.queue_ids.clone().map(|queue_id| data.write_queues.of(queue_id));
-        // In ascending order, so there are no deadlocks. No command is delayed yet.
+        // Request the locks in ascending queue order to avoid deadlocks. This does not block any
+        // commands yet.
         for queue in queues() {
             let mut earlier = queue.lock().locks().request(&lock.locked);
             earlier.retain(|other| other.overlaps(&lock.locked));
@@ -50,7 +54,8 @@ impl WriteLock<'_> {
         }
         let earlier = queues().filter_map(|queue| {
             let mut state = queue.lock_when(|state| state.locks().try_grant(&lock.locked));
-            // The holder has not read anything yet, so it does not depend on refused writes.
+            // A failure can be ignored, because the lock holder has not read any of the rejected
+            // writes yet.
             let _ = state.make_room();
             state.newest_uncommitted()
         });
@@ -58,8 +63,8 @@ impl WriteLock<'_> {
         Ok(lock)
     }
 
-    /// Locks a queue for `propose`, which proposes a batch of so many bytes. During a long one, workers
-    /// postpone the requests that need this queue, and serve the others.
+    /// Locks a queue and calls `propose`, which proposes a batch of `bytes`. During a large
+    /// proposal, workers postpone requests for this queue and serve others.
     pub fn proposing<R>(
         &self,
         queue_id: QueueId,
@@ -76,12 +81,12 @@ impl WriteLock<'_> {
         proposed
     }
 
-    /// Allows the removal of all large collections but these.
+    /// Narrows the lock to the collections in `ids`, so that the sweep may remove any others.
     pub fn set_collections(&self, queue_id: QueueId, ids: Vec<CollectionId>) {
         self.data.lock_queue(queue_id).locks().set_collections(&self.locked, ids);
     }
 
-    /// Keeps the elements of a new collection, which has no root yet, from removal.
+    /// Protects a new collection from the sweep while it has no root record yet.
     pub fn add_collection(&self, queue_id: QueueId, id: CollectionId) {
         self.data.lock_queue(queue_id).locks().add_collection(&self.locked, id);
     }
@@ -106,10 +111,11 @@ impl Drop for WriteLock<'_> {
     }
 }
 
-/// Stops this node from applying entries of a shard. For threads other than workers, as it waits.
+/// Pauses the application of a shard's log entries on this node. This may block, so workers must
+/// not call it.
 ///
 /// # Errors
-/// If the records cannot be locked in time, as during a snapshot.
+/// Fails if the lock cannot be acquired in time, for example during a snapshot.
 pub fn lock_records(
     cluster: Option<&dyn Cluster>,
     queue_id: QueueId,

@@ -1,7 +1,7 @@
-//! The parts of Lua's standard library that scripts can use. All others are removed from the
-//! interpreter, so a forgotten function cannot run without a guard.
+//! The allowlist of Lua standard library functions that scripts can use. Everything else is removed
+//! from the interpreter, so that an overlooked function cannot run unguarded.
 //!
-//! The other libraries (`redis`, `cjson` …) are our own.
+//! The other libraries, such as `redis` and `cjson`, are implemented by this crate.
 
 use std::rc::Rc;
 
@@ -13,13 +13,14 @@ use crate::{guards, strings};
 
 struct Allowed {
     library: &'static str,
-    /// The work of each is bounded by the size of its arguments, and none recurses.
+    /// Space-separated names that are exposed without a guard. These functions do not recurse, and
+    /// their work is bounded by the size of their arguments.
     unchanged: &'static str,
     guarded: &'static [(&'static str, lua_CFunction)],
 }
 
-/// The tables that stay. There are no files, no userdata (so no `__gc`), and no access to the
-/// environments or upvalues of functions.
+/// The standard libraries that scripts can use. They offer no file access, no userdata (and
+/// therefore no `__gc`), and no access to function environments or upvalues.
 const ALLOWED: [Allowed; 6] = [
     Allowed {
         library: "coroutine",
@@ -76,10 +77,12 @@ const ALLOWED: [Allowed; 6] = [
     },
 ];
 
-/// Reduces the globals of a new interpreter to the list. `shared` must live as long as scripts run.
+/// Removes everything that is not on the allowlist from a new interpreter's globals, and installs
+/// the guards. `shared` must outlive all script execution.
 pub(crate) fn restrict(lua: &Lua, shared: &Rc<Shared>) -> mlua::Result<()> {
     for Allowed { library, unchanged, guarded } in ALLOWED {
-        // In place: strings and the registry refer to these tables.
+        // Modify each library table in place, because the string metatable and the registry refer
+        // to these tables.
         let table: Table = lua.globals().raw_get(library)?;
         for (name, value) in table.pairs().collect::<mlua::Result<Vec<(String, Value)>>>()? {
             if let Some((_, guard)) = guarded.iter().find(|(known, _)| *known == name) {

@@ -1,10 +1,11 @@
-//! The library `bit`: operations on 32 bits, as LuaJIT has them.
+//! The `bit` library, which provides LuaJIT-compatible bitwise operations on 32-bit integers.
 
 use mlua::{Lua, Table, Value};
 
 use crate::native::{self, Arguments, Failure, Returned};
 
-/// Adding this leaves the 32 lowest bits of a rounded number in the lowest bits of the sum.
+/// Adding this constant to a float rounds it to an integer and leaves that integer's low 32 bits in
+/// the low bits of the sum's representation.
 const SHIFTER: f64 = 6_755_399_441_055_744.0;
 
 type Unary = fn(u32) -> u32;

@@ -1,5 +1,5 @@
-//! `redis.call`, `redis.pcall` and `redis.acl_check_cmd`, as functions of C, because most scripts
-//! spend most of their time here.
+//! Implements `redis.call`, `redis.pcall` and `redis.acl_check_cmd`. They use Lua's C API directly,
+//! because most scripts spend most of their time in them.
 //!
 //! ```text
 //!  arguments on the stack of Lua ─▶ words ─▶ Host ─▶ reply ─▶ a value on the stack
@@ -7,8 +7,9 @@
 //! ```
 //!
 //! # Invariants
-//! - Errors of Lua jump over the frames of these functions. While a function of Lua that can raise
-//!   one runs, there is no value that needs to be dropped, and no borrowed cell.
+//! - A Lua error jumps over the stack frames of these functions without running destructors. No
+//!   value that needs dropping and no `RefCell` borrow may be live during a call that can raise
+//!   one.
 
 #![expect(clippy::multiple_unsafe_ops_per_block, reason = "functions of C, line by line")]
 
@@ -30,10 +31,10 @@ use crate::strings::{push_text, text_at};
 const FUNCTIONS: [(&str, lua_CFunction); 3] =
     [("call", call), ("pcall", call_and_catch), ("acl_check_cmd", check_permission)];
 
-/// The upvalue that is a pointer to the [`Shared`] state.
+/// Index of the upvalue that points to the [`Shared`] state.
 const SHARED: c_int = ffi::lua_upvalueindex(1);
-/// Steps of work that each call counts as. They must be counted here, because Lua can make many
-/// calls without an instruction between them: `table.sort(list, redis.call)`.
+/// Steps of work charged for each command call. Counting instructions is not enough, because Lua
+/// can make many calls without executing any, as in `table.sort(list, redis.call)`.
 const CALLING: usize = 100;
 
 const NO_ARGUMENTS: &str = "ERR Please specify at least one argument for this redis lib call";
@@ -43,12 +44,13 @@ const WRONG_TYPE: &str = "ERR Lua redis lib command arguments must be strings or
 const NO_SCRIPT: &str = "ERR redis.call can only be called inside a script";
 const UNKNOWN: &str = "ERR Invalid command passed to redis.acl_check_cmd()";
 
-/// Adds the functions to the table `redis`. `shared` must live as long as scripts run.
+/// Adds `call`, `pcall` and `acl_check_cmd` to the `redis` table. `shared` must outlive all script
+/// execution.
 pub(crate) fn install(lua: &Lua, redis: &Table, shared: &Rc<Shared>) -> mlua::Result<()> {
     let pointer = LightUserData(Rc::as_ptr(shared).cast_mut().cast());
     for (name, function) in FUNCTIONS {
         let push = move |state: *mut lua_State| {
-            // SAFETY: the upvalue is on the stack of a valid state.
+            // SAFETY: `state` is valid, and the closure's upvalue is on top of its stack.
             unsafe { ffi::lua_pushcclosure(state, function, 1) }
         };
         // SAFETY: `push` takes the argument from the stack, and leaves one result.
@@ -60,7 +62,7 @@ pub(crate) fn install(lua: &Lua, redis: &Table, shared: &Rc<Shared>) -> mlua::Re
 
 /// `redis.call(command, …)`
 unsafe extern "C-unwind" fn call(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this with the upvalue of `install`. The same holds below.
+    // SAFETY: Lua calls this function with a valid state and the upvalue set by `install`.
     unsafe {
         if run_command(state) {
             ffi::lua_error(state);
@@ -71,14 +73,14 @@ unsafe extern "C-unwind" fn call(state: *mut lua_State) -> c_int {
 
 /// `redis.pcall(command, …)`
 unsafe extern "C-unwind" fn call_and_catch(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `call`.
+    // SAFETY: Lua calls this function with a valid state and the upvalue set by `install`.
     unsafe { run_command(state) };
     1
 }
 
 /// `redis.acl_check_cmd(command, …)`
 unsafe extern "C-unwind" fn check_permission(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `call`.
+    // SAFETY: Lua calls this function with a valid state and the upvalue set by `install`.
     unsafe {
         let shared = shared(state, SHARED);
         let answer = call_host(state, shared, |host, words| host.may_run(words));
@@ -97,13 +99,14 @@ unsafe extern "C-unwind" fn check_permission(state: *mut lua_State) -> c_int {
     }
 }
 
-/// Runs the command in the arguments, and leaves its value on the stack. Returns whether that is an
-/// error.
+/// Runs the command given by the Lua arguments and pushes its reply. Returns whether the reply is
+/// an error.
 ///
 /// # Safety
-/// A function of C with the upvalue of [`install`] runs in `state`.
+/// `state` must be running a C function that has the upvalue set by [`install`].
 unsafe fn run_command(state: *mut lua_State) -> bool {
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees that `state` is running a C function with the upvalue set by
+    // `install`.
     unsafe {
         let shared = shared(state, SHARED);
         let protocol = shared.protocol.get();
@@ -119,7 +122,7 @@ unsafe fn run_command(state: *mut lua_State) -> bool {
             if reply.is_cut() { Err(LONG_REPLY) } else { Ok(buffer.len()) }
         });
         let outcome = outcome.flatten();
-        // Long replies take long to read and to copy.
+        // Charge for the length of the reply, because long replies take time to read and copy.
         if shared.works(CALLING + outcome.unwrap_or(0) / COPIED_AT_ONCE) {
             raise(state, STOPPED);
         }
@@ -131,41 +134,44 @@ unsafe fn run_command(state: *mut lua_State) -> bool {
             push_message(state, why);
             return true;
         }
-        // Not borrowed from the cell, because an error of Lua would not drop the guard. Only
-        // functions that scripts call write to the buffer, and no script runs while Lua copies it.
+        // Bypass the `RefCell`, because a Lua error would leak the borrow guard. This is sound
+        // because only functions called by scripts write to the buffer, and no script runs while
+        // Lua copies it.
         let reply: &[u8] = &*shared.reply.as_ptr();
         push_reply(state, reply, protocol);
         reply.first() == Some(&b'-')
     }
 }
 
-/// Calls `use_host` with the arguments of the running function. The error is a message for the
-/// script. Raises no error of Lua.
+/// Calls `use_host` with the host and the arguments of the running function. On failure, returns a
+/// message for the script instead of raising a Lua error.
 ///
 /// # Safety
-/// A function of C runs in `state`.
+/// `state` must be running a C function.
 unsafe fn call_host<R>(
     state: *mut lua_State,
     shared: &Shared,
     use_host: impl FnOnce(&mut dyn Host, &OwnedRequest) -> R,
 ) -> Result<R, &'static str> {
     let mut words = shared.words.borrow_mut();
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees that `state` is running a C function.
     unsafe { read_arguments(state, &mut words, shared.longest_command())? };
     shared.with_host(|host| use_host(host, &words)).ok_or(NO_SCRIPT)
 }
 
-/// Copies the arguments of the running function to `words`. They may have up to `most` bytes.
+/// Copies the arguments of the running function into `words`. Fails if the strings among them total
+/// more than `most` bytes.
 ///
 /// # Safety
-/// As for [`call_host`].
+/// `state` must be running a C function, as for [`call_host`].
 unsafe fn read_arguments(
     state: *mut lua_State,
     words: &mut OwnedRequest,
     most: usize,
 ) -> Result<(), &'static str> {
     words.clear();
-    // SAFETY: as above. None of these functions converts a value, so none allocates memory of Lua.
+    // SAFETY: the caller guarantees that `state` is running a C function. None of the calls below
+    // converts a value, so none allocates Lua memory.
     unsafe {
         let count = ffi::lua_gettop(state);
         let mut bytes = 0;
@@ -176,7 +182,7 @@ unsafe fn read_arguments(
             match ffi::lua_type(state, index) {
                 ffi::LUA_TSTRING => {
                     let text = text_at(state, index);
-                    // The same string can be an argument many times.
+                    // Limit the total size, because a script can pass the same string many times.
                     bytes += text.len();
                     if bytes > most {
                         return Err(TOO_LONG);
@@ -198,12 +204,13 @@ fn push_number(words: &mut OwnedRequest, number: f64) {
     }
 }
 
-/// Pushes a table with a message, as the functions of Redis raise.
+/// Pushes an error table, `{err = message}`, of the kind that the `redis` functions raise.
 ///
 /// # Safety
-/// The stack has two free slots, and no value of the callers needs to be dropped.
+/// The Lua stack must have two free slots, and no caller may hold a value that needs dropping.
 unsafe fn push_message(state: *mut lua_State, message: &str) {
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees two free stack slots, and that a Lua error would skip no
+    // destructor.
     unsafe {
         ffi::lua_createtable(state, 0, 1);
         push_text(state, message.as_bytes());

@@ -1,4 +1,4 @@
-//! Replies of commands as values of Lua, and what a script returns as a reply.
+//! Converts command replies to Lua values, and a script's return value to a reply.
 //!
 //! ```text
 //!  reply             Lua                          reply
@@ -11,8 +11,8 @@
 //!  true, 1.5 …       true, {double = 1.5} …       only after redis.setresp(3)
 //! ```
 //!
-//! The functions work on the stack of Lua. As errors of Lua jump over their frames, no value that
-//! needs to be dropped exists while a function of Lua runs.
+//! These functions operate directly on the Lua stack. Because a Lua error jumps over their frames
+//! without running destructors, they hold no value that needs dropping while they call into Lua.
 
 #![expect(clippy::multiple_unsafe_ops_per_block, reason = "functions of C, line by line")]
 
@@ -27,35 +27,37 @@ use crate::strings::{push_text, text_at};
 
 /// Maximum nesting of tables in a reply.
 const MAX_DEPTH: usize = 500;
-/// Slots of the stack that each level of nesting needs.
+/// Number of Lua stack slots needed for each level of nesting.
 const SLOTS: c_int = 6;
 const TOO_DEEP: &CStr = c"a reply is nested too deeply";
 
-/// The field of an error that is in the statistics already.
+/// Name of the field that marks an error table as already counted in the error statistics.
 pub(crate) const COUNTED: &CStr = c"ignore_error_stats_update";
 
-/// The text of an error with its code, which is `ERR` if there is none.
+/// Normalizes an error message so that it starts with an error code, adding `ERR` if it has none.
 pub(crate) fn error_text(text: &str) -> String {
     let text = text.strip_prefix('-').unwrap_or(text).trim_matches(['\r', '\n']);
     if text.contains(' ') { text.to_owned() } else { format!("ERR {text}") }
 }
 
-/// Pushes the value of a complete reply.
+/// Converts a complete RESP reply to a Lua value and pushes it onto the stack.
 ///
 /// # Safety
-/// A function of C runs in `state`, whose stack has some free slots. No value of its callers needs
-/// to be dropped.
+/// `state` must be running a C function and have a few free stack slots. No caller may hold a value
+/// that needs dropping.
 pub(crate) unsafe fn push_reply(state: *mut lua_State, mut reply: &[u8], protocol: Protocol) {
-    // SAFETY: as above.
+    // SAFETY: `push_next` has the same requirements as this function, which the caller upholds.
     unsafe { push_next(state, &mut reply, protocol) }
 }
 
-/// Removes the first value from `rest`, and pushes it.
+/// Consumes the first RESP value in `rest` and pushes it onto the Lua stack.
 ///
 /// # Safety
-/// As for [`push_reply`].
+/// The requirements of [`push_reply`] apply.
 unsafe fn push_next(state: *mut lua_State, rest: &mut &[u8], protocol: Protocol) {
-    // SAFETY: as above. Each new table is below its fields and elements.
+    // SAFETY: the caller guarantees free stack slots, and that a Lua error would skip no
+    // destructor. Each new table is on the stack directly below the fields and elements being added
+    // to it.
     unsafe {
         let Some(part) = Part::take(rest) else {
             raise(state, c"a command has no valid reply");
@@ -126,12 +128,14 @@ unsafe fn push_next(state: *mut lua_State, rest: &mut &[u8], protocol: Protocol)
     }
 }
 
-/// Pushes the table for the error of a command. It is marked, as the command has counted the error.
+/// Pushes the error table for a failed command, marked to show that the command has already counted
+/// the error in the statistics.
 ///
 /// # Safety
-/// As for [`push_reply`].
+/// The requirements of [`push_reply`] apply.
 unsafe fn push_error(state: *mut lua_State, text: &[u8]) {
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees free stack slots, and that a Lua error would skip no
+    // destructor.
     unsafe {
         ffi::lua_createtable(state, 0, 2);
         if text.contains(&b' ') {
@@ -147,20 +151,22 @@ unsafe fn push_error(state: *mut lua_State, text: &[u8]) {
     }
 }
 
-/// Writes what a script returns.
+/// Serializes a script's return value as a RESP reply.
 pub(crate) struct ReplyWriter<'w, 'r> {
     state: *mut lua_State,
     reply: &'w mut Reply<'r>,
     shared: &'w Shared,
-    /// The one that the script has chosen.
+    /// The protocol version that the script selected with `redis.setresp`.
     protocol: Protocol,
-    /// Where the reply begins in its buffer.
+    /// Offset in the output buffer at which this reply starts.
     start: usize,
 }
 
 impl<'w, 'r> ReplyWriter<'w, 'r> {
+    /// Creates a writer that appends to `reply`.
+    ///
     /// # Safety
-    /// As for [`push_reply`], as long as the writer is used.
+    /// The requirements of [`push_reply`] must hold for as long as the writer is used.
     pub(crate) unsafe fn new(
         state: *mut lua_State,
         reply: &'w mut Reply<'r>,
@@ -171,13 +177,14 @@ impl<'w, 'r> ReplyWriter<'w, 'r> {
         ReplyWriter { state, reply, shared, protocol, start }
     }
 
-    /// Writes the value at `index` of the stack, which is in `depth` tables.
+    /// Writes the value at stack position `index`, which is nested inside `depth` tables.
     ///
     /// # Safety
-    /// There is such a value, and `index` counts from the beginning of the stack.
+    /// `index` must be the absolute index of a value on the Lua stack.
     pub(crate) unsafe fn write(&mut self, index: c_int, depth: usize) -> Result<(), Exceeded> {
         self.visit()?;
-        // SAFETY: as above, and as promised to `new`. The same holds below.
+        // SAFETY: the caller guarantees that `index` is valid, and the contract of `new` covers the
+        // Lua state.
         unsafe {
             match ffi::lua_type(self.state, index) {
                 ffi::LUA_TSTRING => self.reply.bulk(text_at(self.state, index)),
@@ -199,15 +206,18 @@ impl<'w, 'r> ReplyWriter<'w, 'r> {
         Ok(())
     }
 
-    /// Counts an element that is read or written.
+    /// Charges for one element of the reply, and checks the script's limits.
     fn visit(&mut self) -> Result<(), Exceeded> {
         self.shared.visit(self.reply.buffer().len() - self.start)
     }
 
+    /// Writes a Lua table as a scalar, map, set or array, depending on its fields.
+    ///
     /// # Safety
-    /// As for [`write`](ReplyWriter::write). The value is a table.
+    /// The requirements of [`write`](ReplyWriter::write) apply, and the value must be a table.
     unsafe fn write_table(&mut self, table: c_int, depth: usize) -> Result<(), Exceeded> {
-        // SAFETY: as in `write`.
+        // SAFETY: the caller guarantees that `table` is the stack index of a table, and the
+        // contract of `new` covers the Lua state.
         unsafe {
             ffi::luaL_checkstack(self.state, SLOTS, TOO_DEEP.as_ptr());
             let top = ffi::lua_gettop(self.state);
@@ -225,12 +235,13 @@ impl<'w, 'r> ReplyWriter<'w, 'r> {
         }
     }
 
-    /// Pushes a field of a table if it has this type.
+    /// Pushes the field `name` of a table if its type is `kind`, and returns whether it was pushed.
     ///
     /// # Safety
-    /// As for [`write_table`](ReplyWriter::write_table).
+    /// The requirements of [`write_table`](ReplyWriter::write_table) apply.
     unsafe fn push_field(&self, table: c_int, name: &CStr, kind: c_int) -> bool {
-        // SAFETY: as in `write`.
+        // SAFETY: the caller guarantees that `table` is the stack index of a table in a valid Lua
+        // state.
         unsafe {
             push_text(self.state, name.to_bytes());
             let has_kind = ffi::lua_rawget(self.state, table) == kind;
@@ -241,13 +252,14 @@ impl<'w, 'r> ReplyWriter<'w, 'r> {
         }
     }
 
-    /// Writes a table that stands for a single value. Returns `false` for other tables. Leaves
-    /// values on the stack.
+    /// Writes a table that represents a scalar reply, such as `{ok = "OK"}`, and returns `false`
+    /// for any other table. May leave values on the stack.
     ///
     /// # Safety
-    /// As for [`write_table`](ReplyWriter::write_table).
+    /// The requirements of [`write_table`](ReplyWriter::write_table) apply.
     unsafe fn write_scalar(&mut self, table: c_int) -> bool {
-        // SAFETY: as in `write`.
+        // SAFETY: the caller guarantees that `table` is the stack index of a table in a valid Lua
+        // state.
         unsafe {
             if self.push_field(table, c"err", ffi::LUA_TSTRING) {
                 self.reply.error(&String::from_utf8_lossy(text_at(self.state, -1)));
@@ -278,14 +290,15 @@ impl<'w, 'r> ReplyWriter<'w, 'r> {
     /// Writes the keys of a table as a set, or its keys and values as a map.
     ///
     /// # Safety
-    /// As for [`write_table`](ReplyWriter::write_table).
+    /// The requirements of [`write_table`](ReplyWriter::write_table) apply.
     unsafe fn write_keys(
         &mut self,
         table: c_int,
         depth: usize,
         is_map: bool,
     ) -> Result<(), Exceeded> {
-        // SAFETY: as in `write`.
+        // SAFETY: the caller guarantees that `table` is the stack index of a table in a valid Lua
+        // state.
         unsafe {
             let key = ffi::lua_gettop(self.state) + 1;
             let mut count = 0;
@@ -309,8 +322,8 @@ impl<'w, 'r> ReplyWriter<'w, 'r> {
                 ffi::lua_settop(self.state, key);
                 count -= 1;
             }
-            // Garbage may have been collected meanwhile, which removes elements of weak tables. The
-            // reply must have as many as announced.
+            // Garbage collection may have removed entries from a weak table since they were
+            // counted. Pad with nulls, so that the reply matches the length in its header.
             for _ in 0..count {
                 self.reply.null();
                 if is_map {
@@ -321,12 +334,13 @@ impl<'w, 'r> ReplyWriter<'w, 'r> {
         Ok(())
     }
 
-    /// Writes the elements up to the first nil.
+    /// Writes the elements of a table as an array, stopping at the first `nil`.
     ///
     /// # Safety
-    /// As for [`write_table`](ReplyWriter::write_table).
+    /// The requirements of [`write_table`](ReplyWriter::write_table) apply.
     unsafe fn write_elements(&mut self, table: c_int, depth: usize) -> Result<(), Exceeded> {
-        // SAFETY: as in `write`.
+        // SAFETY: the caller guarantees that `table` is the stack index of a table in a valid Lua
+        // state.
         unsafe {
             let top = ffi::lua_gettop(self.state);
             let mut count = 0;
@@ -347,13 +361,14 @@ impl<'w, 'r> ReplyWriter<'w, 'r> {
     }
 }
 
-/// The integer part, as the CPUs that Redis runs on convert it.
+/// Truncates `number` to an integer. Out-of-range values become `i64::MIN`, matching the CPU
+/// conversion that Redis relies on.
 fn truncated(number: f64) -> i64 {
     let limit = 2f64.powi(63);
     if (-limit..limit).contains(&number) { number as i64 } else { i64::MIN }
 }
 
-/// A text whose line ends are spaces.
+/// Returns `text` with line breaks replaced by spaces.
 fn one_line(text: &[u8]) -> impl Iterator<Item = u8> {
     text.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte })
 }
@@ -377,7 +392,7 @@ fn write_verbatim(reply: &mut Reply<'_>, format: &str, text: &[u8]) {
     if reply.protocol() == Protocol::Two {
         return reply.bulk(text);
     }
-    // A format has three letters.
+    // The format of a verbatim string must be exactly three characters long.
     let format: String = format.chars().chain("   ".chars()).take(3).collect();
     let length = format.len() + 1 + text.len();
     let buffer = reply.buffer();

@@ -1,20 +1,25 @@
-//! Functions in front of those of Lua that could run without end, exceed the stack, or hide that
-//! the script was stopped.
+//! Guards for Lua's built-in functions that could run indefinitely, overflow the stack, or let a
+//! stopped script keep running.
+//!
+//! Scripts are normally interrupted by a hook that fires after a number of Lua instructions, but
+//! built-in C functions execute no instructions. A guard wraps such a function, checks its
+//! arguments and charges for its work.
 //!
 //! ```text
 //!  script ─▶ guard ─▶ the function of Lua, in the same frame
 //! ```
 //!
-//! As the frame is the same, errors name the same function and the same line.
+//! The original function runs in the guard's call frame, so its errors still report the same
+//! function name and line.
 //!
-//! | functions | why |
+//! | functions | why they need a guard |
 //! |---|---|
-//! | `pcall` `coroutine.resume` | would catch the error that stops the script |
-//! | `coroutine.*` | each coroutine counts its instructions from zero; a lack of memory for its arguments would end the process |
-//! | `unpack` | its check of the number of results overflows |
-//! | `string.rep` `table.insert` … | take long, and no instructions are counted meanwhile |
-//! | `loadstring` | compiles a text of any length |
-//! | `rawset` `table.insert` | ignore metatables, which protect the tables of the sandbox |
+//! | `pcall` `coroutine.resume` | they would catch the error that stops the script |
+//! | `coroutine.*` | each coroutine counts instructions from zero, and running out of memory for its arguments would abort the process |
+//! | `unpack` | its check of the result count overflows |
+//! | `string.rep` `table.insert` … | they can run for a long time without executing instructions |
+//! | `loadstring` | it compiles source text of any length |
+//! | `rawset` `table.insert` | they bypass the metatables that protect the sandbox's tables |
 
 #![expect(clippy::multiple_unsafe_ops_per_block, reason = "functions of C, line by line")]
 
@@ -27,32 +32,33 @@ use mlua::{Function, LightUserData, Lua, Value};
 use crate::memory::{self, CHECK_INTERVAL, NO_MEMORY, Refusable};
 use crate::redis::{STOPPED, Shared, WORK_INTERVAL};
 
-/// Steps that resuming a coroutine counts for: it may run nearly as many instructions as there are
-/// between two checks.
+/// Steps charged for resuming a coroutine, which can run almost a whole check interval of
+/// instructions without triggering the hook.
 const RESUMING: usize = WORK_INTERVAL / 100;
-/// Bytes that are copied in one step.
+/// Number of copied bytes that count as one step of work.
 pub(crate) const COPIED_AT_ONCE: usize = 64;
-/// Bytes of a string that are compared in one step.
+/// Number of compared string bytes that count as one step of work.
 const COMPARED_AT_ONCE: usize = 4;
-/// Compiling a text takes as long as reading a string that is so many times longer.
+/// How many times longer it takes to compile source text than to read a string of the same length.
 const COMPILING: usize = 16;
-/// Maximum number of results of a function of C.
+/// Maximum number of values that a C function can return to Lua.
 const MAX_RESULTS: i64 = 8000;
-/// Number of elements that are sorted without counting.
+/// Maximum length of a list that is sorted without charging for each comparison.
 const SORTED_AT_ONCE: usize = 1000;
-/// Number of gaps in a list that a move of its elements always tolerates.
+/// Number of holes that a list may always contain when `table.insert` or `table.remove` shifts its
+/// elements.
 const MOVED_GAPS: usize = 1 << 20;
-/// Bytes of an element of a list.
+/// Size of one element of a Lua list, in bytes.
 const ELEMENT_SIZE: usize = 16;
-/// The lowest position at which `table.insert` inserts.
+/// The lowest position that `table.insert` accepts.
 const LOWEST_POSITION: i64 = -1000;
 
-/// The upvalue that is the function of Lua.
+/// Index of the guard's upvalue that holds the original Lua function.
 const ORIGINAL: c_int = ffi::lua_upvalueindex(1);
-/// The upvalue that is a pointer to the [`Shared`] state.
+/// Index of the guard's upvalue that points to the [`Shared`] state.
 pub(crate) const SHARED: c_int = ffi::lua_upvalueindex(2);
 
-/// Puts a guard in front of a function of Lua. `shared` must live as long as scripts run.
+/// Wraps the built-in function `original` in `guard`. `shared` must outlive all script execution.
 pub(crate) fn in_front_of(
     lua: &Lua,
     original: Value,
@@ -68,28 +74,34 @@ pub(crate) fn in_front_of(
     unsafe { lua.exec_raw((original, pointer), push) }
 }
 
-/// The shared state, to which an upvalue points.
+/// Returns the interpreter's shared state, which `upvalue` points to.
 ///
 /// # Safety
-/// The running function has such an upvalue. The interpreter that owns the state exists.
+/// That upvalue of the running function must point to the shared state of an interpreter that is
+/// still alive.
 pub(crate) unsafe fn shared<'s>(state: *mut lua_State, upvalue: c_int) -> &'s Shared {
-    // SAFETY: as above. Only shared references to the state exist.
+    // SAFETY: the caller guarantees that the upvalue points to a live `Shared`, which is never
+    // borrowed mutably.
     unsafe { &*ffi::lua_touserdata(state, upvalue).cast::<Shared>() }
 }
 
-/// Checks regularly whether the script must end, also in coroutines.
+/// Installs the hook that periodically checks whether the script must stop. The hook also applies
+/// to coroutines.
 ///
 /// # Safety
-/// `state` is the main thread of an interpreter with the allocator of [`memory::install`].
+/// `state` must be the main thread of an interpreter that uses the allocator set by
+/// [`memory::install`].
 pub(crate) unsafe fn watch(state: *mut lua_State) {
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees that `state` is valid and uses the allocator that the hook
+    // relies on.
     unsafe { ffi::lua_sethook(state, Some(check), ffi::LUA_MASKCOUNT, CHECK_INTERVAL as c_int) };
 }
 
-/// Called by Lua after some instructions. Once the script is stopped, each call raises an error.
-/// Functions that catch errors raise it again.
+/// The instruction-count hook, which enforces the time and memory limits. Once the script is
+/// stopped, every call raises an error, and the guards re-raise it if the script catches it.
 unsafe extern "C-unwind" fn check(state: *mut lua_State, _: *mut ffi::lua_Debug) {
-    // SAFETY: as promised to `watch`. No value of this function needs to be dropped.
+    // SAFETY: the caller of `watch` guaranteed that our allocator is installed, and no local needs
+    // dropping if a Lua error is raised.
     unsafe {
         let shared = memory::shared(state);
         if shared.executes(ffi::lua_gethookcount(state) as usize) {
@@ -105,21 +117,21 @@ unsafe extern "C-unwind" fn check(state: *mut lua_State, _: *mut ffi::lua_Debug)
     }
 }
 
-/// Raises an error with the position in the script. Does not return.
+/// Raises a Lua error prefixed with the current position in the script. Never returns.
 ///
 /// # Safety
-/// A function of C runs in `state`, and no value of its callers needs to be dropped.
+/// `state` must be running a C function, and no caller may hold a value that needs dropping.
 pub(crate) unsafe fn raise(state: *mut lua_State, why: &CStr) -> c_int {
-    // SAFETY: the format has one string.
+    // SAFETY: the format string expects exactly one C string, which `why` provides.
     unsafe { ffi::luaL_error(state, c"%s".as_ptr(), why.as_ptr()) }
 }
 
-/// Counts work, and raises an error if the script must end.
+/// Charges `steps` of work to the script, and raises a Lua error if the script must stop.
 ///
 /// # Safety
-/// As for [`shared`] and [`raise`].
+/// The requirements of [`shared`] and [`raise`] apply.
 pub(crate) unsafe fn count(state: *mut lua_State, upvalue: c_int, steps: usize) {
-    // SAFETY: as above.
+    // SAFETY: the caller upholds the requirements of `shared` and `raise`.
     unsafe {
         if shared(state, upvalue).works(steps) {
             raise(state, STOPPED);
@@ -127,21 +139,24 @@ pub(crate) unsafe fn count(state: *mut lua_State, upvalue: c_int, steps: usize) 
     }
 }
 
-/// Counts a call from C as an instruction: it may read a whole string or table, too.
+/// Charges a call made from C as one Lua instruction, because, like an instruction, it may read an
+/// entire string or table.
 ///
 /// # Safety
-/// As for [`count`], in a guard.
+/// Must be called from a guard, and the requirements of [`count`] apply.
 pub(crate) unsafe fn count_call(state: *mut lua_State) {
-    // SAFETY: as above.
+    // SAFETY: the caller is a guard, so the `SHARED` upvalue points to the shared state.
     unsafe { count(state, SHARED, WORK_INTERVAL / shared(state, SHARED).memory.interval()) }
 }
 
-/// Calls a function of C in the frame of the running one.
+/// Calls the C function at index `function` directly, reusing the current call frame.
 ///
 /// # Safety
-/// It is a value of the running function, and expects no other upvalues.
+/// `function` must be a valid index, and the callee must expect no upvalues other than those of the
+/// running function.
 unsafe fn call(state: *mut lua_State, function: c_int) -> c_int {
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees that the index is valid and that the callee can run with the
+    // current upvalues.
     unsafe {
         match ffi::lua_tocfunction(state, function) {
             Some(function) => function(state),
@@ -150,20 +165,22 @@ unsafe fn call(state: *mut lua_State, function: c_int) -> c_int {
     }
 }
 
-/// Calls a function that returns `false` and an error when it catches one. Raises the error again
-/// if the script was stopped.
+/// Guard for functions such as `pcall` that catch an error and return it after `false`. Re-raises
+/// the error if the script has been stopped.
 pub(crate) unsafe extern "C-unwind" fn call_and_stop(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this with the upvalues of `in_front_of`. The same holds below. No value of
-    // these functions needs to be dropped, so errors of Lua may leave them at any call.
+    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+    // dropping if a Lua error is raised.
     unsafe {
         let results = call(state, ORIGINAL);
-        // An error may have left a coroutine.
+        // An error may have propagated out of a coroutine, so record that this Lua thread is
+        // running again.
         shared(state, SHARED).memory.switch_to(state);
         let has_failed = results == 2 && ffi::lua_toboolean(state, -2) == 0;
         if has_failed && shared(state, SHARED).is_stopped() {
             ffi::lua_error(state);
         }
-        // What the failed call has left must not end the script that has caught the error.
+        // Collect the garbage left by the failed call, so that a script that catches an
+        // out-of-memory error can continue.
         let memory = &shared(state, SHARED).memory;
         if has_failed && memory.is_nearly_full() && is_lack_of_memory(state) {
             memory.collecting(|| ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0));
@@ -173,12 +190,13 @@ pub(crate) unsafe extern "C-unwind" fn call_and_stop(state: *mut lua_State) -> c
     }
 }
 
-/// Whether the error on top of the stack reports a lack of memory.
+/// Returns whether the value on top of the stack is an out-of-memory error.
 ///
 /// # Safety
-/// The stack of `state` is not empty.
+/// The stack of `state` must not be empty.
 unsafe fn is_lack_of_memory(state: *mut lua_State) -> bool {
-    // SAFETY: as above. A string is not converted, and ends with a zero.
+    // SAFETY: the caller guarantees a non-empty stack. The value is only read if it is a string,
+    // which needs no conversion and is NUL-terminated.
     unsafe {
         ffi::lua_type(state, -1) == ffi::LUA_TSTRING
             && CStr::from_ptr(ffi::lua_tostring(state, -1))
@@ -188,7 +206,8 @@ unsafe fn is_lack_of_memory(state: *mut lua_State) -> bool {
 }
 
 pub(crate) unsafe extern "C-unwind" fn resume(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `call_and_stop`.
+    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+    // dropping if a Lua error is raised.
     unsafe {
         count(state, SHARED, RESUMING);
         enter(state, 1, SHARED);
@@ -196,18 +215,21 @@ pub(crate) unsafe extern "C-unwind" fn resume(state: *mut lua_State) -> c_int {
     }
 }
 
-/// Makes room for the arguments of a coroutine, and notes that it runs from now on.
+/// Grows a coroutine's stack to fit its arguments, and records it as the running Lua thread.
 ///
 /// # Safety
-/// As for [`count`]. If there is a coroutine at `index`, the running function resumes it.
+/// The requirements of [`count`] apply. If the value at `index` is a coroutine, the running
+/// function must resume it.
 unsafe fn enter(state: *mut lua_State, index: c_int, upvalue: c_int) {
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees that `upvalue` points to the shared state, and is about to
+    // resume the coroutine.
     unsafe {
         let coroutine = ffi::lua_tothread(state, index);
         if coroutine.is_null() {
             return;
         }
-        // Lua would raise the error in the coroutine, where nothing catches it yet.
+        // Growing the stack must not fail, because Lua would raise the error inside the coroutine,
+        // where nothing can catch it yet.
         let memory = &shared(state, upvalue).memory;
         let grow = || ffi::lua_checkstack(coroutine, ffi::lua_gettop(state));
         if !memory.is_exceeded() && memory.refusing(Refusable::Nothing, grow) == 0 {
@@ -220,10 +242,11 @@ unsafe fn enter(state: *mut lua_State, index: c_int, upvalue: c_int) {
     }
 }
 
-/// `coroutine.wrap`: its result is guarded, too. That does not catch errors.
+/// Guard for `coroutine.wrap`, which also guards the function that it returns. Unlike
+/// `coroutine.resume`, that function does not catch errors.
 pub(crate) unsafe extern "C-unwind" fn wrap(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `call_and_stop`. The function of Lua leaves a closure, whose only upvalue is
-    // the coroutine.
+    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+    // dropping. The original function pushes a closure whose only upvalue is the coroutine.
     unsafe {
         call(state, ORIGINAL);
         ffi::lua_getupvalue(state, -1, 1);
@@ -235,8 +258,8 @@ pub(crate) unsafe extern "C-unwind" fn wrap(state: *mut lua_State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn resume_wrapped(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `call_and_stop`. The upvalues are those of `wrap`: the function of Lua finds the
-    // coroutine in the first one, as in its own closure.
+    // SAFETY: Lua calls this with the upvalues set by `wrap`, and no local needs dropping. The
+    // coroutine is the first upvalue, which is where the original function expects it.
     unsafe {
         let shared_state = ffi::lua_upvalueindex(3);
         count(state, shared_state, RESUMING);
@@ -248,7 +271,8 @@ unsafe extern "C-unwind" fn resume_wrapped(state: *mut lua_State) -> c_int {
 }
 
 pub(crate) unsafe extern "C-unwind" fn collect(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `call_and_stop`.
+    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+    // dropping if a Lua error is raised.
     unsafe {
         let results = call(state, ORIGINAL);
         count(state, SHARED, WORK_INTERVAL);
@@ -256,12 +280,14 @@ pub(crate) unsafe extern "C-unwind" fn collect(state: *mut lua_State) -> c_int {
     }
 }
 
-/// `unpack(list, first, last)`: Lua computes the number of elements as an `int`, which overflows.
+/// Guard for `unpack(list, first, last)`. Lua computes the number of elements as a C `int`, which
+/// can overflow.
 pub(crate) unsafe extern "C-unwind" fn unpack(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `call_and_stop`.
+    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+    // dropping if a Lua error is raised.
     unsafe {
         ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
-        // Converted as Lua does it.
+        // Truncate the bounds to `int`, exactly as Lua does.
         let first = ffi::luaL_optinteger(state, 2, 1) as c_int;
         let last = match ffi::lua_isnoneornil(state, 3) {
             0 => ffi::luaL_checkinteger(state, 3) as c_int,
@@ -274,9 +300,11 @@ pub(crate) unsafe extern "C-unwind" fn unpack(state: *mut lua_State) -> c_int {
     }
 }
 
-/// In front of functions that take as long as the string that they return.
+/// Guard for functions whose running time is proportional to the length of the string that they
+/// return.
 pub(crate) unsafe extern "C-unwind" fn copy(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `call_and_stop`. There is a result.
+    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+    // dropping. The original function always pushes a result.
     unsafe {
         let results = call(state, ORIGINAL);
         count(state, SHARED, ffi::lua_objlen(state, -1) / COPIED_AT_ONCE);
@@ -284,9 +312,11 @@ pub(crate) unsafe extern "C-unwind" fn copy(state: *mut lua_State) -> c_int {
     }
 }
 
-/// `string.rep(text, count)`: an empty text would be appended two billion times.
+/// Guard for `string.rep(text, count)`, which could otherwise append an empty string two billion
+/// times.
 pub(crate) unsafe extern "C-unwind" fn repeat(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `call_and_stop`.
+    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+    // dropping if a Lua error is raised.
     unsafe {
         let mut length = 0;
         ffi::luaL_checklstring(state, 1, &mut length);
@@ -299,9 +329,10 @@ pub(crate) unsafe extern "C-unwind" fn repeat(state: *mut lua_State) -> c_int {
     }
 }
 
-/// `loadstring(text, name)`
+/// Guard for `loadstring(text, name)`, which charges for the length of the source text.
 pub(crate) unsafe extern "C-unwind" fn compile(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `call_and_stop`.
+    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+    // dropping if a Lua error is raised.
     unsafe {
         let mut length = 0;
         ffi::luaL_checklstring(state, 1, &mut length);
@@ -314,22 +345,24 @@ pub(crate) unsafe extern "C-unwind" fn compile(state: *mut lua_State) -> c_int {
     }
 }
 
-/// `rawset(table, key, value)`
+/// Guard for `rawset(table, key, value)`, which records that a sandbox table may have been
+/// modified.
 pub(crate) unsafe extern "C-unwind" fn set_raw(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `call_and_stop`.
+    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+    // dropping if a Lua error is raised.
     unsafe {
         note_raw_write(state);
         call(state, ORIGINAL)
     }
 }
 
-/// Notes a write to the first argument that ignores its metatable. All tables of the sandbox have
-/// one.
+/// Records that a write is about to bypass the metatable of the first argument. Tables without a
+/// metatable are ignored, because every sandbox table has one.
 ///
 /// # Safety
-/// As for [`shared`]. The stack has a free slot.
+/// The requirements of [`shared`] apply, and the stack must have a free slot.
 unsafe fn note_raw_write(state: *mut lua_State) {
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees the `SHARED` upvalue and a free stack slot for the metatable.
     unsafe {
         if ffi::lua_getmetatable(state, 1) != 0 {
             ffi::lua_settop(state, -2);
@@ -338,9 +371,11 @@ unsafe fn note_raw_write(state: *mut lua_State) {
     }
 }
 
-/// `table.insert(list, [position,] value)` moves all elements behind the position.
+/// Guard for `table.insert(list, [position,] value)`, which charges for shifting the elements after
+/// `position`.
 pub(crate) unsafe extern "C-unwind" fn insert(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `call_and_stop`.
+    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+    // dropping if a Lua error is raised.
     unsafe {
         note_raw_write(state);
         if ffi::lua_gettop(state) == 3 {
@@ -355,9 +390,11 @@ pub(crate) unsafe extern "C-unwind" fn insert(state: *mut lua_State) -> c_int {
     }
 }
 
-/// `table.remove(list, [position])`
+/// Guard for `table.remove(list, [position])`, which charges for shifting the elements after
+/// `position`.
 pub(crate) unsafe extern "C-unwind" fn remove(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `call_and_stop`.
+    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+    // dropping if a Lua error is raised.
     unsafe {
         ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
         if ffi::lua_isnoneornil(state, 2) == 0 {
@@ -370,15 +407,16 @@ pub(crate) unsafe extern "C-unwind" fn remove(state: *mut lua_State) -> c_int {
     }
 }
 
-/// Counts the elements of the first argument from `position` on.
+/// Charges for shifting the elements of the first argument from `position` onwards.
 ///
 /// # Safety
-/// As for [`count`]. The first argument is a table.
+/// The requirements of [`count`] apply, and the first argument must be a table.
 unsafe fn count_moved(state: *mut lua_State, position: i64) {
-    // SAFETY: as above.
+    // SAFETY: the caller is a guard, and has checked that the first argument is a table.
     unsafe {
         let moved = usize::try_from(ffi::lua_objlen(state, 1) as i64 - position).unwrap_or(0);
-        // A table with the 31 keys 1, 2, 4 … has a length of a billion, and nothing stops the move.
+        // Reject very sparse lists. A table with just the 31 keys 1, 2, 4, … has a length of a
+        // billion, and the shift cannot be interrupted.
         if moved > MOVED_GAPS + shared(state, SHARED).memory.used() / ELEMENT_SIZE {
             raise(state, c"the list has too many gaps");
         }
@@ -386,10 +424,11 @@ unsafe fn count_moved(state: *mut lua_State, position: i64) {
     }
 }
 
-/// `table.foreach(table, function)`, `table.foreachi(…)`. Counts the calls of a C callback, as it
-/// runs no Lua instructions.
+/// Guard for `table.foreach` and `table.foreachi`. Charges for each call of a C callback, because
+/// such a callback executes no Lua instructions.
 pub(crate) unsafe extern "C-unwind" fn for_each(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `call_and_stop`.
+    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+    // dropping if a Lua error is raised.
     unsafe {
         if ffi::lua_iscfunction(state, 2) != 0 {
             count_callback(state);
@@ -398,12 +437,12 @@ pub(crate) unsafe extern "C-unwind" fn for_each(state: *mut lua_State) -> c_int 
     }
 }
 
-/// Replaces the second argument by [`counted`].
+/// Wraps the callback in the second argument in [`counted`], so that each call is charged.
 ///
 /// # Safety
-/// As for [`count`], in a guard.
+/// Must be called from a guard, and the requirements of [`count`] apply.
 unsafe fn count_callback(state: *mut lua_State) {
-    // SAFETY: as above.
+    // SAFETY: the caller is a guard, so `state` is valid and the `SHARED` upvalue exists.
     unsafe {
         ffi::lua_settop(state, 2);
         ffi::lua_pushvalue(state, SHARED);
@@ -411,10 +450,11 @@ unsafe fn count_callback(state: *mut lua_State) {
     }
 }
 
-/// `table.sort(list, [comparator])`: some lists take quadratic time. Without a comparator in Lua,
-/// comparisons are counted here.
+/// Guard for `table.sort(list, [comparator])`, which takes quadratic time on some inputs.
+/// Comparisons are charged here unless the comparator is written in Lua.
 pub(crate) unsafe extern "C-unwind" fn sort(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `call_and_stop`.
+    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+    // dropping if a Lua error is raised.
     unsafe {
         ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
         let has_comparator = ffi::lua_isnoneornil(state, 2) == 0;
@@ -427,11 +467,13 @@ pub(crate) unsafe extern "C-unwind" fn sort(state: *mut lua_State) -> c_int {
     }
 }
 
-/// Calls the function of C that is its first upvalue. Without one, compares as `<` does.
+/// Charges for one callback, then calls the C function in the first upvalue. If that upvalue is
+/// `nil`, compares the arguments with `<`.
 unsafe extern "C-unwind" fn counted(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `call_and_stop`. Lua passes two arguments.
+    // SAFETY: Lua calls this with two arguments and the upvalues set by `count_callback`, and no
+    // local needs dropping.
     unsafe {
-        // Strings are compared byte by byte.
+        // Charge by length, because strings are compared byte by byte.
         let length = |index| match ffi::lua_type(state, index) {
             ffi::LUA_TSTRING => ffi::lua_objlen(state, index),
             _ => 0,

@@ -1,4 +1,4 @@
-//! What a script needs of the server around it.
+//! The interface through which a script reaches the server.
 
 use std::cell::Cell;
 use std::ptr::NonNull;
@@ -7,40 +7,43 @@ use aryavarth_resp::{OwnedRequest, Reply};
 
 use crate::random::Random;
 
-/// Runs the commands of a script.
+/// Executes commands on behalf of a script, and decides how long the script may run.
 pub trait Host {
-    /// Runs a command, and writes its reply or its error. If the reply is [cut](Reply::is_cut), the
-    /// script does not see it.
+    /// Runs a command and writes its reply or error. A [truncated](Reply::is_cut) reply is never
+    /// passed to the script.
     fn call(&mut self, words: &OwnedRequest, reply: &mut Reply<'_>);
 
-    /// Whether the user may run a command. `None` if there is no such command.
+    /// Returns whether the user is permitted to run a command, or `None` if the command does not
+    /// exist.
     fn may_run(&mut self, words: &OwnedRequest) -> Option<bool>;
 
-    /// Logs a message of the script.
+    /// Logs a message that the script passed to `redis.log`.
     fn log(&mut self, level: LogLevel, message: &str);
 
-    /// Called after about a thousand instructions, to end scripts that run too long.
+    /// Decides whether the script may continue. Called about every thousand instructions, so that
+    /// long-running scripts can be stopped.
     fn check(&mut self) -> Verdict;
 
-    /// Called after fewer instructions, if each of them may take long.
+    /// Decides whether the script may continue. Called at shorter intervals than `check` when
+    /// individual instructions may be slow.
     fn check_time(&mut self) -> Verdict;
 
-    /// Maximum length of a string or a table of the script, in bytes. The script is stopped if it
-    /// needs a longer one.
+    /// Returns the maximum size of a single Lua string or table, in bytes. A script that needs a
+    /// larger one is stopped.
     fn longest_block(&self) -> usize;
 
-    /// The numbers of `math.random`.
+    /// Returns the random number generator used by `math.random`.
     fn random(&self) -> &Random;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Continue,
-    /// The script ends with [`RunError::Stopped`](crate::RunError::Stopped).
+    /// Aborts the script with [`RunError::Stopped`](crate::RunError::Stopped).
     Stop,
 }
 
-/// The levels of `redis.log`.
+/// The log levels accepted by `redis.log`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogLevel {
     Debug,
@@ -49,12 +52,12 @@ pub enum LogLevel {
     Warning,
 }
 
-/// Lends the host of the running script to the functions that the script calls. These live as long
-/// as the interpreter, and so cannot borrow the host themselves.
+/// Makes the running script's host available to the functions that the script calls. Those
+/// functions live as long as the interpreter, so they cannot borrow the host directly.
 #[derive(Default)]
 pub(crate) struct HostSlot(Cell<Option<NonNull<dyn Host>>>);
 
-/// Empties the slot, even after a panic.
+/// A guard that clears the host slot when dropped, even during a panic.
 struct End<'s>(&'s HostSlot);
 
 impl Drop for End<'_> {
@@ -64,7 +67,7 @@ impl Drop for End<'_> {
 }
 
 impl HostSlot {
-    /// Lends `host` while `run` lasts.
+    /// Stores `host` in the slot for the duration of `run`.
     pub(crate) fn lend<R>(&self, host: &mut dyn Host, run: impl FnOnce() -> R) -> R {
         let host = NonNull::from(host);
         // SAFETY: only the lifetime changes. `End` empties the slot before the borrow ends.
@@ -76,11 +79,12 @@ impl HostSlot {
         run()
     }
 
-    /// Calls `use_host` with the host. Returns `None` if no script runs, or the host is in use.
+    /// Calls `use_host` with the current host. Returns `None` if no script is running or the host
+    /// is already in use.
     pub(crate) fn with<R>(&self, use_host: impl FnOnce(&mut dyn Host) -> R) -> Option<R> {
         let mut host = self.0.take()?;
-        // SAFETY: `lend` still borrows the host, as it empties the slot at its end. The slot is
-        // empty during the call, so this is the only reference.
+        // SAFETY: the slot was full, so `lend` has not returned and still borrows the host. The
+        // slot stays empty during the call, so this is the only reference.
         let result = use_host(unsafe { host.as_mut() });
         self.0.set(Some(host));
         Some(result)

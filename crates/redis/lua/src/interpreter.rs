@@ -1,4 +1,4 @@
-//! Compiles scripts and libraries once, and runs them. Each thread has an interpreter of its own.
+//! Compiles, caches and runs scripts and function libraries. Each thread has its own interpreter.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap};
@@ -20,18 +20,21 @@ use crate::sandbox::Sandbox;
 use crate::script::{Script, after_first_line};
 use crate::{allowed, bits, guards, json, msgpack, random, strings, structs};
 
-/// Maximum number of compiled scripts. Beyond it, all are compiled again when they are needed.
+/// Maximum number of cached compiled scripts. When the cache is full, it is cleared and scripts are
+/// recompiled on demand.
 const MAX_COMPILED: usize = 4096;
-/// The same for libraries, which includes old versions.
+/// Maximum number of cached libraries, including superseded versions. The cache is cleared when it
+/// is full.
 const MAX_LIBRARIES: usize = 1024;
-/// Maximum length of a script or a library, in bytes. Nothing can stop the parser of Lua, and it
-/// counts some characters as an `int` (CVE-2025-46819).
+/// Maximum length of a script or library, in bytes. Lua's parser cannot be interrupted, and it
+/// counts some characters in an `int` that can overflow (CVE-2025-46819).
 pub const MAX_CODE: usize = 16 << 20;
-/// Bytes of memory that an interpreter keeps between scripts, unless half of its limit is less.
+/// Maximum memory that an interpreter retains between scripts, in bytes. It is further capped at
+/// half of the interpreter's limit.
 const KEPT: usize = 32 << 20;
-/// Strings that always exist. Lua frees the name of a chunk while it reads the chunk, unless
-/// something else has the same string (CVE-2025-49844). And it creates these messages where a lack of
-/// memory would end the process.
+/// Strings that are kept interned for the lifetime of the interpreter. Lua can free a chunk's name
+/// while parsing the chunk unless something else references that string (CVE-2025-49844). The error
+/// messages are pinned because Lua creates them where a failed allocation would abort the process.
 const PINNED: [&str; 6] = [
     "@user_script",
     "@user_function",
@@ -40,28 +43,30 @@ const PINNED: [&str; 6] = [
     "cannot resume non-suspended coroutine",
     "error in error handling",
 ];
-/// References that `mlua` has room for from the beginning. It cannot have more than 8000.
+/// Number of `mlua` reference slots that are preallocated. `mlua` supports at most 8000.
 const REFERENCES: usize = 7500;
-/// Lua collects garbage when the memory in use reaches this percentage of what the last collection
-/// left. With the default of 200, garbage could fill the memory before it is collected.
+/// Lua starts a garbage collection when memory usage reaches this percentage of its level after the
+/// previous one. With the default of 200, garbage could exhaust the limit before being collected.
 const COLLECT_AT: c_int = 130;
-/// Size in bytes of a block that counts as memory in use, and is never touched. Without it, Lua
-/// would collect garbage every hundred scripts, and each collection visits all functions of Lua.
+/// Size in bytes of a ballast allocation that is never touched, but makes garbage collection less
+/// frequent. Without it, Lua would collect every hundred scripts, visiting every Lua function each
+/// time.
 const BALLAST: usize = 2 << 20;
 
-/// Why a script has returned nothing.
+/// The reason why a script failed to return a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RunError {
-    /// The script has raised an error.
+    /// The script raised an error.
     Raised {
-        /// The error reply, with its code.
+        /// The error reply, including its error code.
         text: String,
-        /// Whether it is the error of a command, which has been counted.
+        /// Whether the error came from a command and is therefore already counted in the error
+        /// statistics.
         is_counted: bool,
     },
-    /// The script has reached the limit of its memory, and has ended with this error reply.
+    /// The script reached its memory limit and failed with this error reply.
     OutOfMemory(String),
-    /// The host has stopped the script.
+    /// The host stopped the script.
     Stopped,
 }
 
@@ -71,33 +76,35 @@ impl RunError {
     }
 }
 
-/// Runs scripts, one at a time.
+/// A sandboxed Lua interpreter that runs one script at a time.
 pub struct Interpreter {
     pub(crate) shared: Rc<Shared>,
     pub(crate) sandbox: Sandbox,
-    /// Compiled scripts by their hash.
+    /// Compiled scripts, keyed by their SHA-1 hash.
     scripts: BTreeMap<String, RegistryKey>,
-    /// The functions of each library, by the hash of its code.
+    /// The functions of each loaded library, keyed by the hash of the library's code.
     libraries: HashMap<String, HashMap<String, RegistryKey>>,
     runner: Runner,
-    /// Where the last error was raised: the chunk and the line.
+    /// The chunk name and line number at which the last error was raised.
     place: Rc<Cell<Option<(String, i64)>>>,
-    /// Maximum bytes of memory.
+    /// The memory limit, in bytes.
     limit: usize,
     _pinned: Vec<LuaString>,
-    /// That of `mlua`.
+    /// The original `mlua` allocator, which is restored when the interpreter is dropped.
     allocator: Allocator,
     pub(crate) lua: Lua,
 }
 
-// SAFETY: all clones of its `Rc`s and all handles of its Lua state are in its own fields or in that
-// state, and no public function returns one. So they move together. It uses no thread-local state,
-// and refers to a `Host` only during a call that borrows it.
+// SAFETY: every clone of the interpreter's `Rc`s and every handle to its Lua state is stored in its
+// own fields or in that state, and no public function returns one, so they all move together. The
+// interpreter uses no thread-local state, and refers to a `Host` only during a call that borrows
+// it.
 unsafe impl Send for Interpreter {}
 
 impl Drop for Interpreter {
     fn drop(&mut self) {
-        // SAFETY: `lua` is dropped after this.
+        // SAFETY: the Lua state is still alive, because `self.lua` is dropped after this function
+        // returns.
         unsafe { self.allocator.restore() }
     }
 }
@@ -106,7 +113,7 @@ impl Interpreter {
     /// Creates an interpreter that uses at most `memory` bytes.
     ///
     /// # Errors
-    /// If that is too little.
+    /// Fails if there is not enough memory to initialize it.
     pub fn new(memory: usize) -> Result<Interpreter, String> {
         Interpreter::create(memory).map_err(|error| error.to_string())
     }
@@ -139,14 +146,16 @@ impl Interpreter {
         let runner = Runner::new(&lua, sandbox.visible(), &handler)?;
         add_ballast(&lua)?;
         lua.gc_set_pause(COLLECT_AT);
-        // SAFETY: the state is valid.
+        // SAFETY: `runner.state()` is valid for as long as `lua` is alive.
         unsafe { ffi::lua_atpanic(runner.state(), unprotected_error) };
-        // SAFETY: `shared` does not move, and the interpreter stops to use it when it is dropped.
+        // SAFETY: `shared` has a stable address, and the interpreter uninstalls this allocator when
+        // it is dropped.
         let allocator = unsafe {
             let used = lua.used_memory().saturating_sub(BALLAST);
             memory::install(runner.state(), &shared, used)
         };
-        // SAFETY: the state is valid.
+        // SAFETY: `runner.state()` is the interpreter's main thread, and the allocator has just
+        // been installed.
         unsafe { guards::watch(runner.state()) };
         Ok(Interpreter {
             shared,
@@ -162,31 +171,31 @@ impl Interpreter {
         })
     }
 
-    /// Bytes of memory that scripts and their functions use.
+    /// Returns the memory used by scripts and their functions, in bytes.
     pub fn memory(&self) -> usize {
         self.shared.memory.used()
     }
 
-    /// Whether it uses too much memory to keep it for further scripts.
+    /// Returns whether the interpreter uses too much memory to be kept for later scripts.
     pub fn is_large(&self) -> bool {
         self.memory() > KEPT.min(self.limit / 2)
     }
 
-    /// Whether the last script has reached the limit of its memory, even if it has caught the error.
+    /// Returns whether the last script hit its memory limit, even if it caught the resulting error.
     #[inline]
     pub fn has_lacked_memory(&self) -> bool {
         self.shared.memory.has_lacked()
     }
 
-    /// Compiles a script.
+    /// Compiles a script and caches the result.
     ///
     /// # Errors
-    /// The message of the compiler.
+    /// Returns the compiler's message if the script is invalid.
     pub fn compile(&mut self, script: &Script) -> Result<(), String> {
         self.compiled(script).map(drop)
     }
 
-    /// The place of a compiled script in the registry.
+    /// Returns the Lua registry index of a script, compiling it first if it is not cached.
     fn compiled(&mut self, script: &Script) -> Result<c_int, String> {
         if let Some(key) = self.scripts.get(script.sha()) {
             return Ok(key.id());
@@ -207,10 +216,11 @@ impl Interpreter {
         Ok(place)
     }
 
-    /// Runs a script, and writes its reply.
+    /// Runs a script and writes its reply.
     ///
     /// # Errors
-    /// As the script has left it, the reply may be incomplete then.
+    /// Fails if the script does not compile, raises an error or is stopped. `reply` may then
+    /// contain incomplete output.
     pub fn eval(
         &mut self,
         script: &Script,
@@ -260,7 +270,8 @@ impl Interpreter {
         outcome
     }
 
-    /// Calls the function at a place of the registry, and writes its first result.
+    /// Calls the function at a registry index in protected mode, and writes its first result to
+    /// `reply`.
     fn protected(
         &self,
         call: (c_int, Input<'_>),
@@ -271,8 +282,8 @@ impl Interpreter {
         self.place.set(None);
         self.shared.memory.begin(host.longest_block());
         let outcome = self.shared.host.lend(host, || {
-            // SAFETY: the function is in the registry of `lua`. No other function runs, as that
-            // would borrow the interpreter.
+            // SAFETY: the function is in the registry of `lua`, and no other function is running,
+            // because that would require a borrow of the interpreter.
             unsafe { self.runner.run(&self.lua, &self.shared, call, reply) }
         });
         let is_stopped = self.shared.end();
@@ -288,26 +299,27 @@ impl Interpreter {
         })
     }
 
-    /// Removes what a script has left behind.
+    /// Resets the state that a script has left behind, so that the next script does not see it.
     fn clean(&self) {
         self.shared.json.reset();
-        // It may take long until this thread runs another script.
+        // Free large buffers now, because this thread may not run another script for a long time.
         self.shared.free_buffers();
         if self.is_large() {
-            // Lua does not collect garbage when an allocation exceeds the limit.
+            // Collect explicitly, because Lua does not collect garbage when an allocation hits the
+            // limit.
             let _ = self.lua.gc_collect();
             self.shared.memory.release_free_blocks();
         }
         if self.shared.has_written_raw.replace(false) && self.sandbox.clean().is_err() {
-            // Without memory, this is tried again after the next script.
+            // Cleaning the sandbox failed for lack of memory, so retry after the next script.
             self.shared.has_written_raw.set(true);
         }
     }
 
-    /// Loads a library, unless that was done before. Returns the functions that it registers.
+    /// Loads a library by running its code, and returns the functions that it registers.
     ///
     /// # Errors
-    /// Why it cannot be loaded.
+    /// Fails if the library does not compile, raises an error, times out or registers no functions.
     pub fn load(
         &mut self,
         library: &Library,
@@ -356,7 +368,7 @@ impl Interpreter {
         Ok(infos)
     }
 
-    /// Whether a library is loaded.
+    /// Returns whether `library` is loaded in this interpreter.
     pub fn has(&self, library: &Library) -> bool {
         self.libraries.contains_key(&library.sha)
     }
@@ -368,35 +380,36 @@ impl std::fmt::Debug for Interpreter {
     }
 }
 
-/// Called for an error outside of a protected call. If this returned, Lua would end the process
-/// without a message.
+/// Panics with the message of a Lua error raised outside a protected call. If this handler
+/// returned, Lua would exit the process silently.
 unsafe extern "C-unwind" fn unprotected_error(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the error is on the stack.
+    // SAFETY: Lua calls the panic handler with the error on top of the stack.
     let is_text = unsafe { ffi::lua_type(state, -1) } == ffi::LUA_TSTRING;
-    // SAFETY: as above. A string is read without an allocation.
+    // SAFETY: the value on top of the stack is a string, so reading it does not allocate.
     let text = if is_text { unsafe { strings::text_at(state, -1) } } else { b"" };
     panic!("unprotected error of Lua: {}", text.escape_ascii());
 }
 
-/// Allocates what `mlua` allocates outside of protected calls. If that fails, Lua ends the process, so
-/// it is done before there is a limit.
+/// Preallocates the memory that `mlua` would otherwise allocate outside protected calls. A failure
+/// there would abort the process, so this runs before the memory limit is installed.
 fn reserve_memory(lua: &Lua) -> mlua::Result<()> {
-    // The stack of references, which does not shrink.
+    // Grow the reference stack of `mlua`, which never shrinks.
     drop(vec![lua.create_table()?; REFERENCES]);
-    // What the first call of a function in Rust needs. That may be the handler of a lack of memory.
+    // Trigger the allocations made by the first call to a Rust function, because that call could be
+    // the handler for an out-of-memory error.
     lua.create_function(|_, ()| Ok(()))?.call::<()>(())?;
-    // The list of free places in the registry.
+    // Create the registry's free list.
     drop(lua.create_registry_value(true)?);
     lua.expire_registry_values();
     Ok(())
 }
 
-/// Allocates the block of [`BALLAST`].
+/// Allocates [`BALLAST`] bytes and keeps them alive in the registry.
 fn add_ballast(lua: &Lua) -> mlua::Result<()> {
     let add = |state: *mut ffi::lua_State| {
         // SAFETY: the state is valid, and its stack has free slots.
         unsafe { ffi::lua_newuserdata(state, BALLAST) };
-        // SAFETY: as above. This takes the value from the stack.
+        // SAFETY: the state is valid, and `luaL_ref` pops the userdata that was just pushed.
         unsafe { ffi::luaL_ref(state, ffi::LUA_REGISTRYINDEX) };
     };
     // SAFETY: `add` leaves the stack as it was.
@@ -407,9 +420,11 @@ fn check_length(code: &[u8]) -> Result<(), String> {
     if code.len() < MAX_CODE { Ok(()) } else { Err("The code has 16 MiB or more".to_owned()) }
 }
 
-/// The chunk and the line in which an error is raised, for an error handler.
+/// Returns the chunk name and line number at which the current error was raised. Must be called
+/// from an error handler.
 fn place_of_error(lua: &Lua) -> Option<(String, i64)> {
-    // Level 0 is the handler. The functions of libraries are not in Lua.
+    // Skip level 0, which is the error handler, and any library functions, which are not written in
+    // Lua.
     for level in 1..5 {
         let place = lua.inspect_stack(level, |debug| {
             let source = debug.source();
@@ -423,7 +438,7 @@ fn place_of_error(lua: &Lua) -> Option<(String, i64)> {
     None
 }
 
-/// The error for a value that a script has raised.
+/// Converts the value that a script raised into a `RunError`.
 fn raised(error: &Value) -> RunError {
     match error {
         Value::Table(table) => {

@@ -1,7 +1,7 @@
-//! The library `cjson`: values of Lua as JSON.
+//! The `cjson` library, which converts between Lua values and JSON.
 //!
-//! `null` is the value `cjson.null`. A table whose keys are positive integers becomes an array, any
-//! other an object; the empty table becomes `{}`.
+//! JSON `null` is represented by `cjson.null`. A table whose keys are all positive integers is
+//! encoded as an array, and any other table as an object. An empty table becomes `{}`.
 
 mod decode;
 mod encode;
@@ -18,14 +18,15 @@ use self::encode::Writer;
 use crate::native::{self, Returned, bad_argument};
 use crate::stack::{self, Scalar, Slot, Stack};
 
-/// What scripts can configure. It applies until the script ends.
+/// The `cjson` settings that a script can change. They are reset when the script finishes.
 #[derive(Clone, Copy)]
 struct Options {
-    /// Sparse arrays become objects instead of being refused.
+    /// Whether sparse arrays are encoded as objects instead of being rejected.
     converts_sparse: bool,
-    /// An array is sparse if its largest key is more than this many times the number of elements,
+    /// An array is sparse if its largest index exceeds both `sparse_above` and this multiple of its
+    /// element count.
     sparse_ratio: f64,
-    /// and above this one.
+    /// An array whose largest index does not exceed this value is never considered sparse.
     sparse_above: f64,
     written_depth: usize,
     read_depth: usize,
@@ -33,7 +34,7 @@ struct Options {
     invalid_numbers: InvalidNumbers,
 }
 
-/// What `encode` does with infinite numbers and NaN, which JSON lacks.
+/// How `cjson.encode` handles infinity and NaN, which JSON cannot represent.
 #[derive(Clone, Copy)]
 enum InvalidNumbers {
     Refuse,
@@ -52,7 +53,7 @@ const DEFAULT: Options = Options {
     invalid_numbers: InvalidNumbers::Refuse,
 };
 
-/// The options of an interpreter.
+/// A shared handle to an interpreter's `cjson` settings.
 #[derive(Clone)]
 pub(crate) struct SharedOptions(Rc<Cell<Options>>);
 
@@ -61,7 +62,7 @@ impl SharedOptions {
         SharedOptions(Rc::new(Cell::new(DEFAULT)))
     }
 
-    /// Undoes what a script has configured.
+    /// Restores the default settings.
     pub(crate) fn reset(&self) {
         self.0.set(DEFAULT);
     }
@@ -86,8 +87,8 @@ pub(crate) fn library(lua: &Lua, options: &SharedOptions) -> mlua::Result<Table>
     configure(lua, &library, options)?;
     let all = library.clone();
     let new = native::function(lua, move |lua, _| {
-        // A copy, as the script may change it, and others must not see that. The options are those
-        // of the interpreter.
+        // Return a copy of the library table, so that changes to it are invisible to other scripts.
+        // The copy still shares the interpreter's settings.
         let copy = lua.create_table()?;
         for pair in all.pairs::<Value, Value>() {
             let (name, value) = pair?;
@@ -100,7 +101,8 @@ pub(crate) fn library(lua: &Lua, options: &SharedOptions) -> mlua::Result<Table>
 }
 
 unsafe extern "C-unwind" fn encode(state: *mut lua_State) -> c_int {
-    // SAFETY: only scripts call this, and no value of this library needs to be dropped.
+    // SAFETY: only scripts call this function, and this library holds no value that needs dropping
+    // if a Lua error is raised.
     let (stack, out) = unsafe { Stack::enter(state) };
     let value = only_argument(stack, "encode");
     Writer { stack, out, options: stack.shared.json.0.get() }.write(value, 0);
@@ -109,7 +111,8 @@ unsafe extern "C-unwind" fn encode(state: *mut lua_State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn decode(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `encode`.
+    // SAFETY: only scripts call this function, and this library holds no value that needs dropping
+    // if a Lua error is raised.
     let (stack, string) = unsafe { Stack::enter(state) };
     only_argument(stack, "decode");
     let text = stack.text_argument();
@@ -129,7 +132,8 @@ fn only_argument<'s>(stack: Stack<'s>, function: &str) -> Slot<'s> {
     }
 }
 
-/// Adds the functions that configure the others. Each returns the current value.
+/// Adds the `cjson` configuration functions, each of which returns the current value of its
+/// setting.
 fn configure(lua: &Lua, library: &Table, options: &SharedOptions) -> mlua::Result<()> {
     type Setting = (&'static str, usize, fn(&mut Options) -> &mut usize);
     let settings: [Setting; 3] = [
@@ -147,7 +151,7 @@ fn configure(lua: &Lua, library: &Table, options: &SharedOptions) -> mlua::Resul
                     let why = format!("expected integer between 1 and {largest}");
                     return Err(bad_argument(1, name, &why));
                 }
-                // Deeper nesting would exceed the stack.
+                // Cap the depth settings at 1000, because deeper nesting would overflow the stack.
                 let number = if largest > 14 { number.min(1000.0) } else { number };
                 options.change(|options| *field(options) = number as usize);
                 current = options.0.get();
@@ -196,7 +200,7 @@ fn configure(lua: &Lua, library: &Table, options: &SharedOptions) -> mlua::Resul
         }))
     })?;
     library.raw_set("encode_invalid_numbers", invalid)?;
-    // These keep their defaults.
+    // These two settings cannot be changed, and always report their default.
     for name in ["encode_keep_buffer", "decode_invalid_numbers"] {
         library.raw_set(name, crate::sandbox::constant(lua, Value::Boolean(true))?)?;
     }

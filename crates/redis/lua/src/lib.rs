@@ -1,5 +1,9 @@
-//! Runs Lua scripts as Redis does. This crate uses no sockets and no store: a script's commands go
-//! to its [`Host`].
+//! A sandboxed Lua runtime that is compatible with Redis scripts and functions.
+//!
+//! This crate uses neither sockets nor the store. When a script runs `redis.call('GET', key)`, the
+//! arguments are passed to its [`Host`], which executes the command and writes a RESP reply. That
+//! reply is converted to a Lua value, and the value that the script finally returns is converted
+//! back to RESP for the client.
 //!
 //! ```text
 //!  Script, Library ─▶ Interpreter ─ redis.call ─▶ Host ─▶ reply as bytes
@@ -8,21 +12,26 @@
 //!                        └─▶ Reply
 //! ```
 //!
+//! Scripts come from clients, so they must not be able to hang the server or exhaust its memory.
+//! They see only an allowlist of standard functions and cannot modify their globals. Library
+//! functions that could run indefinitely are wrapped or reimplemented so that they can be
+//! interrupted, and the interpreter's memory is counted against a limit.
+//!
 //! | module | contents |
 //! |---|---|
-//! | `interpreter` | compiles scripts once, and runs them |
-//! | `allowed` | the list of the functions of Lua that exist |
-//! | `sandbox` | the globals of scripts, which they cannot change |
-//! | `native` | functions in Rust that raise errors of Lua |
-//! | `stack` | reads and creates values on the stack of Lua, for `json` and `msgpack` |
-//! | `guards` | functions in front of those of Lua that could run without end |
-//! | `strings`, `patterns` | `string.find` and its relatives |
+//! | `interpreter` | compiles, caches and runs scripts |
+//! | `allowed` | the allowlist of standard Lua functions |
+//! | `sandbox` | the read-only globals that scripts see |
+//! | `native` | Rust functions that can raise Lua errors |
+//! | `stack` | reads and creates values on the Lua stack, for `json` and `msgpack` |
+//! | `guards` | wrappers around Lua functions that could run indefinitely |
+//! | `strings`, `patterns` | `string.find` and the other pattern-matching functions |
 //! | `run` | runs a compiled function |
-//! | `memory` | counts all memory of an interpreter, and refuses what exceeds a limit |
-//! | `redis`, `commands` | the table `redis`; its functions that run commands |
-//! | `convert` | replies to values of Lua, and back |
-//! | `script`, `library` | what the first line of a script or of a library says |
-//! | `json`, `msgpack`, `structs`, `bits`, `random` | the libraries |
+//! | `memory` | tracks an interpreter's memory and enforces its limit |
+//! | `redis`, `commands` | the `redis` table, and its functions that run commands |
+//! | `convert` | converts between replies and Lua values |
+//! | `script`, `library` | parse the shebang line of a script or library |
+//! | `json`, `msgpack`, `structs`, `bits`, `random` | the libraries available to scripts |
 
 #![allow(missing_docs, reason = "only the server uses this crate")]
 

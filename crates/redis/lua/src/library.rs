@@ -1,4 +1,4 @@
-//! A library of functions, and what its first line says about it.
+//! Function libraries, and the metadata in their shebang line.
 //!
 //! ```text
 //!  #!lua name=mylib
@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use crate::script::{Flags, first_line, sha1_hex};
 
-/// The code of a library.
+/// The name and source code of a function library.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Library {
     name: String,
     code: Arc<[u8]>,
-    /// Identifies the code.
+    /// The SHA-1 hash of the source code, in hexadecimal.
     pub(crate) sha: String,
 }
 
@@ -27,8 +27,10 @@ pub struct FunctionInfo {
 }
 
 impl Library {
+    /// Creates a library from its source code, taking the name from the shebang line.
+    ///
     /// # Errors
-    /// What is wrong with the first line.
+    /// Fails if the shebang line is missing or invalid.
     pub fn new(code: &[u8]) -> Result<Library, String> {
         if !code.starts_with(b"#!") {
             return Err("Missing library metadata".to_owned());
@@ -58,13 +60,14 @@ impl Library {
         &self.name
     }
 
-    /// The whole text, with the first line.
+    /// Returns the complete source code, including the shebang line.
     pub fn code(&self) -> &[u8] {
         &self.code
     }
 }
 
-/// Checks the name of a library or of a function.
+/// Checks that a library or function name is non-empty and contains only letters, digits and
+/// underscores.
 pub(crate) fn check_name(name: &str) -> Result<(), String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     if !name.is_empty() && name.bytes().all(is_allowed) {

@@ -1,4 +1,4 @@
-//! The memory of an interpreter, which is counted before it is allocated.
+//! Enforces an interpreter's memory limit by checking each allocation before it is made.
 //!
 //! ```text
 //!  Lua:  string, table, stack … ─▶ allocate ─┐
@@ -6,12 +6,13 @@
 //!  Rust: reply, JSON, struct … ──▶ room ─────┘
 //! ```
 //!
-//! Garbage counts, too. Lua 5.1 does not know the limit, and cannot collect within an allocation.
-//! So the regular checks of a script collect when half of the remaining memory was taken.
+//! Uncollected garbage counts against the limit. Lua 5.1 is unaware of the limit and cannot collect
+//! during an allocation, so the script's periodic check starts a collection once half of the
+//! remaining memory has been used.
 //!
-//! The longest block also bounds the time of an instruction: `a < b`, `a + 1` and `tonumber(a)` read
-//! whole strings. So scripts are checked after fewer instructions while there are long blocks, and
-//! the host can forbid very long ones.
+//! The size of the largest allocation also bounds how long one instruction can take, because
+//! `a < b`, `a + 1` and `tonumber(a)` read entire strings. Scripts are therefore checked more often
+//! while large blocks exist, and the host can forbid very large ones.
 
 #![expect(clippy::multiple_unsafe_ops_per_block, reason = "functions of C, line by line")]
 
@@ -28,57 +29,62 @@ use mlua::ffi::{self, lua_State};
 use self::free_lists::{FreeLists, layout};
 use crate::redis::Shared;
 
-/// Number of instructions between two checks while all blocks are short.
+/// Number of Lua instructions between checks of a script while all its allocations are small.
 pub(crate) const CHECK_INTERVAL: usize = 1000;
-/// The same while there are very long blocks.
+/// Minimum number of Lua instructions between checks, used while very large allocations exist.
 const SHORTEST_INTERVAL: usize = 8;
-/// Bytes from which on a block counts as long.
+/// Size in bytes at which an allocation counts as large.
 const LONG: usize = 4 << 10;
-/// Blocks up to this size are allocated beyond the limit: `mlua` needs some where an error of Lua
-/// would end the process. The next check ends the script.
+/// Allocations up to this many bytes succeed even above the limit, because `mlua` makes some where
+/// a Lua error would abort the process. The next periodic check then fails the script.
 const ALWAYS_ALLOCATED: usize = 64;
-/// At least this part of the limit is allocated between two collections, which bounds their cost.
+/// At least the memory limit divided by this value is allocated between garbage collections, which
+/// bounds their cost.
 const SMALLEST_PART: usize = 64;
-/// Bytes of free blocks that are kept: a little more than short scripts leave between two collections.
+/// Maximum total size of the freed blocks kept for reuse, in bytes. It is slightly more than the
+/// garbage that short scripts produce between collections.
 const MAX_FREE: usize = 1 << 20;
-/// The same as a part of the limit, which does not count them.
+/// The free lists hold at most the memory limit divided by this value. They do not count against
+/// the limit.
 const FREE_PART: usize = 16;
 
 pub(crate) const NO_MEMORY: &CStr = c"not enough memory";
 
-/// Which blocks may be refused. Lua raises an error then. That ends the process outside of a
-/// protected call, and corrupts the state of `mlua` if it jumps over its frames.
+/// Specifies which allocations may currently be rejected. A rejected allocation raises a Lua error,
+/// which aborts the process outside a protected call, and corrupts the state of `mlua` if it jumps
+/// over `mlua` frames.
 #[derive(Clone, Copy)]
 pub(crate) enum Refusable {
-    /// While Lua runs a script.
+    /// Any allocation may be rejected. Used while Lua is running a script.
     All,
-    /// While `mlua` runs. It protects its own allocations, but any call can run the garbage
-    /// collector. The collector reallocates the string table, whose size is a power of two.
+    /// Any allocation except the string table may be rejected. Used inside `mlua`, which protects
+    /// its own allocations, but can trigger the garbage collector in any call. The collector
+    /// reallocates the string table, which is recognized by its power-of-two size.
     AllButStringTable,
     Nothing,
 }
 
-/// Counts the blocks of an interpreter.
+/// Tracks an interpreter's allocations and enforces its memory limit.
 pub(crate) struct Memory {
     used: Cell<usize>,
     limit: usize,
     free: FreeLists,
-    /// Bytes in use above which the next check collects garbage.
+    /// Memory usage in bytes above which the next periodic check collects garbage.
     collect_above: Cell<usize>,
-    /// Bytes in long blocks.
+    /// Total size of all large allocations, in bytes.
     long: Cell<usize>,
-    /// At least the size of the longest block.
+    /// Upper bound on the size of the largest allocation, in bytes.
     longest: Cell<usize>,
-    /// Maximum size of a block of the running script.
+    /// Maximum size of a single allocation by the running script, in bytes.
     allowed: Cell<usize>,
-    /// Whether a block was refused because of that.
+    /// Whether the script requested an allocation larger than `allowed`.
     has_refused: Cell<bool>,
-    /// Whether the last script has got an error because of the limit.
+    /// Whether the last script received an out-of-memory error.
     has_lacked: Cell<bool>,
-    /// The thread of Lua that runs; null without a script.
+    /// The Lua thread that is currently running, or null between scripts.
     running: Cell<*mut lua_State>,
     refusable: Cell<Refusable>,
-    /// The address of the thread's stack when the script began.
+    /// The native stack address at the start of the script, for measuring stack usage.
     stack_start: Cell<usize>,
 }
 
@@ -100,7 +106,8 @@ impl Memory {
         }
     }
 
-    /// Runs `work`. No Lua error may escape from it.
+    /// Runs `work` with the given policy for rejecting allocations. `work` must not let a Lua error
+    /// escape.
     pub(crate) fn refusing<R>(&self, refusable: Refusable, work: impl FnOnce() -> R) -> R {
         let before = self.refusable.replace(refusable);
         let result = work();
@@ -108,17 +115,18 @@ impl Memory {
         result
     }
 
-    /// Bytes of the thread's stack that the script uses.
+    /// Returns how many bytes of the native stack the script is using.
     pub(crate) fn stack_used(&self) -> usize {
         self.stack_start.get().abs_diff(stack_address())
     }
 
-    /// Bytes that Lua uses.
+    /// Returns the number of bytes that Lua has allocated.
     pub(crate) fn used(&self) -> usize {
         self.used.get()
     }
 
-    /// Whether Lua uses more than the limit. The caller must raise an error then.
+    /// Returns whether memory usage exceeds the limit, in which case the caller must raise an
+    /// error.
     pub(crate) fn is_exceeded(&self) -> bool {
         let is_exceeded = self.used.get() > self.limit;
         if is_exceeded {
@@ -127,7 +135,7 @@ impl Memory {
         is_exceeded
     }
 
-    /// Called when the script gets an error because of the limit.
+    /// Records that the script has received an out-of-memory error.
     pub(crate) fn note_lack(&self) {
         self.has_lacked.set(true);
     }
@@ -136,7 +144,8 @@ impl Memory {
         self.has_lacked.get()
     }
 
-    /// Whether garbage may exceed the limit before a collection is due.
+    /// Returns whether usage is so close to the limit that garbage could exceed it before the next
+    /// collection is due.
     pub(crate) fn is_nearly_full(&self) -> bool {
         self.used.get() > self.limit - self.limit / SMALLEST_PART
     }
@@ -145,7 +154,8 @@ impl Memory {
         self.used.get() > self.collect_above.get()
     }
 
-    /// Runs `collect`, which frees all garbage, and plans the next collection.
+    /// Runs `collect`, which must perform a full garbage collection, and sets the threshold for the
+    /// next one.
     pub(crate) fn collecting<R>(&self, collect: impl FnOnce() -> R) -> R {
         let result = self.refusing(Refusable::Nothing, collect);
         let live = self.used.get();
@@ -159,22 +169,24 @@ impl Memory {
         self.free.clear();
     }
 
-    /// Maximum size of a buffer outside of Lua whose content becomes a value of Lua.
+    /// Returns the maximum size, in bytes, of a Rust buffer whose contents will be copied into a
+    /// Lua value.
     pub(crate) fn room(&self) -> usize {
         (self.limit.saturating_sub(self.used.get()) / 2).min(self.allowed.get())
     }
 
-    /// Whether the host does not allow so long a block, though there is memory for it.
+    /// Returns whether `size` exceeds the host's limit for a single allocation, regardless of how
+    /// much memory is free.
     pub(crate) fn refuses(&self, size: usize) -> bool {
         size > self.allowed.get()
     }
 
-    /// Whether a block was refused because the host does not allow so long ones.
+    /// Returns whether an allocation has exceeded the host's limit for a single allocation.
     pub(crate) fn has_refused(&self) -> bool {
         self.has_refused.get()
     }
 
-    /// Begins a script whose blocks have up to `allowed` bytes.
+    /// Prepares for a script whose individual allocations are limited to `allowed` bytes.
     pub(crate) fn begin(&self, allowed: usize) {
         self.allowed.set(allowed);
         self.has_lacked.set(false);
@@ -182,28 +194,32 @@ impl Memory {
         self.stack_start.set(stack_address());
     }
 
-    /// Ends the script.
+    /// Resets the per-script state after a script finishes.
     pub(crate) fn end(&self) {
         self.allowed.set(usize::MAX);
         self.has_refused.set(false);
         self.running.set(ptr::null_mut());
     }
 
-    /// Notes that `state` runs from now on, and checks it as often as needed.
+    /// Records `state` as the running Lua thread, and adjusts how often its hook fires.
     ///
     /// # Safety
-    /// `state` is a thread of the interpreter, and lives until another one runs, or the script ends.
+    /// `state` must be a thread of this interpreter, and must stay alive until another thread runs
+    /// or the script finishes.
     pub(crate) unsafe fn switch_to(&self, state: *mut lua_State) {
         self.running.set(state);
-        // SAFETY: as above.
+        // SAFETY: the caller guarantees that `state` is a thread of this interpreter.
         unsafe { self.adjust(state) }
     }
 
+    /// Sets the hook of `state` to fire at the current check interval.
+    ///
     /// # Safety
-    /// `state` is a thread of the interpreter.
+    /// `state` must be a thread of this interpreter.
     unsafe fn adjust(&self, state: *mut lua_State) {
         let interval = self.interval() as c_int;
-        // SAFETY: as above. These functions allocate nothing, and raise no error.
+        // SAFETY: the caller guarantees that `state` is valid, and the hook functions neither
+        // allocate nor raise errors.
         unsafe {
             if ffi::lua_gethookcount(state) != interval {
                 ffi::lua_sethook(state, ffi::lua_gethook(state), ffi::LUA_MASKCOUNT, interval);
@@ -211,13 +227,15 @@ impl Memory {
         }
     }
 
-    /// Number of instructions between two checks. They take at most some ten milliseconds.
+    /// Returns the number of instructions between checks, chosen so that they take at most a few
+    /// tens of milliseconds.
     pub(crate) fn interval(&self) -> usize {
         let longest = self.longest.get().max(1);
         (LONG * CHECK_INTERVAL / longest).clamp(SHORTEST_INTERVAL, CHECK_INTERVAL)
     }
 
-    /// Whether to allocate a larger block in place of one with `old` bytes, which may be 0.
+    /// Returns whether a block may be resized from `old` to `new` bytes. `old` is 0 for a new
+    /// allocation.
     fn admits(&self, old: usize, new: usize) -> bool {
         if new <= old || new <= ALWAYS_ALLOCATED {
             return true;
@@ -234,7 +252,7 @@ impl Memory {
         is_needed || self.used.get().saturating_sub(old) + new <= self.limit
     }
 
-    /// Counts a block whose size has changed.
+    /// Updates the counters after a block has been resized from `old` to `new` bytes.
     fn count(&self, old: usize, new: usize) {
         self.used.set((self.used.get() + new).saturating_sub(old));
         if old < LONG && new < LONG {
@@ -246,7 +264,7 @@ impl Memory {
         self.longest.set(self.longest.get().max(size_if_long(new)).min(long));
         let running = self.running.get();
         if !running.is_null() {
-            // SAFETY: the running thread of Lua exists.
+            // SAFETY: `switch_to` requires the running Lua thread to stay alive.
             unsafe { self.adjust(running) }
         }
     }
@@ -257,35 +275,37 @@ fn stack_address() -> usize {
     ptr::from_ref(std::hint::black_box(&local)).addr()
 }
 
-/// Counts all further blocks of an interpreter, which uses `used` bytes now. Returns the allocator
-/// before.
+/// Installs the limiting allocator in an interpreter that already uses `used` bytes, and returns
+/// the previous allocator.
 ///
 /// # Safety
-/// The interpreter is valid, and has blocks of the global allocator with the alignment of `mlua`.
-/// `shared` lives as long as the interpreter uses this allocator.
+/// `state` must be valid, and its existing blocks must come from the global allocator with the
+/// alignment that `mlua` uses. `shared` must stay alive for as long as this allocator is installed.
 pub(crate) unsafe fn install(state: *mut lua_State, shared: &Rc<Shared>, used: usize) -> Allocator {
     shared.memory.used.set(used);
     let mut data = ptr::null_mut();
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees that `state` is valid.
     let function = unsafe { ffi::lua_getallocf(state, &mut data) };
-    // SAFETY: as above. Only shared references to the state exist.
+    // SAFETY: the caller guarantees that `shared` outlives the allocator, and `Shared` is never
+    // borrowed mutably.
     unsafe { ffi::lua_setallocf(state, allocate, Rc::as_ptr(shared).cast_mut().cast()) };
     Allocator { state, function, data }
 }
 
-/// The shared state of an interpreter with the allocator of [`install`].
+/// Returns the shared state of an interpreter that uses the allocator set by [`install`].
 ///
 /// # Safety
-/// `state` is a thread of such an interpreter.
+/// `state` must be a thread of such an interpreter.
 pub(crate) unsafe fn shared<'s>(state: *mut lua_State) -> &'s Shared {
     let mut data = ptr::null_mut();
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees that `state` is valid.
     unsafe { ffi::lua_getallocf(state, &mut data) };
-    // SAFETY: as above. Only shared references to the state exist.
+    // SAFETY: `install` set the allocator's user data to a live `Shared`, which is never borrowed
+    // mutably.
     unsafe { &*data.cast::<Shared>() }
 }
 
-/// The allocator of an interpreter before [`install`].
+/// The allocator that an interpreter used before [`install`] replaced it.
 pub(crate) struct Allocator {
     state: *mut lua_State,
     function: ffi::lua_Alloc,
@@ -293,31 +313,34 @@ pub(crate) struct Allocator {
 }
 
 impl Allocator {
-    /// Uses it again.
+    /// Reinstalls the original allocator.
     ///
     /// # Safety
-    /// The interpreter still exists.
+    /// The interpreter must still be alive.
     pub(crate) unsafe fn restore(&self) {
-        // SAFETY: as above. Both allocators take blocks from the same place.
+        // SAFETY: the caller guarantees that the interpreter is alive. Both allocators use the
+        // global allocator, so each can free the other's blocks.
         unsafe { ffi::lua_setallocf(self.state, self.function, self.data) }
     }
 }
 
-/// Allocates, resizes and frees the blocks of Lua, which raises an error if it gets none. Unlike the
-/// allocator of `mlua`, it does not end the process if the system has no memory.
+/// Allocates, resizes and frees memory for Lua, which raises an error if this returns null. Unlike
+/// the `mlua` allocator, it does not abort the process when the system is out of memory.
 unsafe extern "C" fn allocate(
     shared: *mut c_void,
     block: *mut c_void,
     old: usize,
     new: usize,
 ) -> *mut c_void {
-    // SAFETY: `install` has passed the pointer. Only shared references exist.
+    // SAFETY: `install` registered this pointer to a live `Shared`, which is never borrowed
+    // mutably.
     let memory = unsafe { &(*shared.cast::<Shared>()).memory };
     let block = NonNull::new(block.cast::<u8>());
     let old = if block.is_some() { old } else { 0 };
     if new == 0 {
         if let Some(block) = block {
-            // SAFETY: Lua passes a block of the global allocator with its size.
+            // SAFETY: Lua passes a block that came from the global allocator, together with its
+            // size.
             unsafe { memory.free.free(block, old) };
             memory.count(old, 0);
         }
@@ -334,13 +357,14 @@ unsafe extern "C" fn allocate(
         (None, Some(kept)) => kept.as_ptr(),
         // SAFETY: the size is not zero.
         (None, None) => unsafe { alloc::alloc(new_layout) },
-        // SAFETY: as above. These are two blocks with `old` and `new` bytes.
+        // SAFETY: `block` and `kept` are distinct blocks from the global allocator, of `old` and
+        // `new` bytes respectively.
         (Some(block), Some(kept)) => unsafe {
             kept.copy_from_nonoverlapping(block, old.min(new));
             memory.free.free(block, old);
             kept.as_ptr()
         },
-        // SAFETY: as above.
+        // SAFETY: `block` came from the global allocator with `old_layout`, and `new` is not zero.
         (Some(block), None) => unsafe { alloc::realloc(block.as_ptr(), old_layout, new) },
     };
     if !resized.is_null() {

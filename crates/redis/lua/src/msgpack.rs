@@ -1,7 +1,7 @@
-//! The library `cmsgpack`: values of Lua as MessagePack.
+//! The `cmsgpack` library, which converts between Lua values and MessagePack.
 //!
-//! A table whose keys are 1 to n becomes an array, any other a map. Functions and the like become
-//! nil, and so do tables that are nested too deeply.
+//! A table whose keys are 1 to n is encoded as an array, and any other table as a map. Unsupported
+//! types such as functions are encoded as nil, as are tables that are nested too deeply.
 
 use std::ffi::c_int;
 use std::ops::ControlFlow;
@@ -12,9 +12,9 @@ use rmp::{Marker, decode, encode};
 
 use crate::stack::{self, Scalar, Slot, Stack, TableSlot};
 
-/// Maximum nesting of tables that are written.
+/// Maximum nesting depth of tables when encoding.
 const MAX_WRITTEN_DEPTH: usize = 16;
-/// Maximum nesting of arrays and maps that are read.
+/// Maximum nesting depth of arrays and maps when decoding.
 const MAX_READ_DEPTH: usize = 500;
 
 const TRUNCATED: &str = "Missing bytes in input.";
@@ -24,7 +24,7 @@ pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     stack::install(lua, &library, &[("pack", pack), ("unpack", unpack_all)])?;
     stack::install(lua, &library, &[("unpack_one", unpack_one), ("unpack_limit", unpack_limit)])?;
-    // The name and the version are those of the interface, because scripts may check them.
+    // Report the name and version of the original library, because scripts may check them.
     library.raw_set("_NAME", "cmsgpack")?;
     library.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
     library.raw_set("_COPYRIGHT", "Copyright (c) The Aryavarth authors")?;
@@ -33,7 +33,8 @@ pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
 }
 
 unsafe extern "C-unwind" fn pack(state: *mut lua_State) -> c_int {
-    // SAFETY: only scripts call this, and no value of this library needs to be dropped.
+    // SAFETY: only scripts call this function, and this library holds no value that needs dropping
+    // if a Lua error is raised.
     let (stack, out) = unsafe { Stack::enter(state) };
     if stack.arguments().next().is_none() {
         stack.fail("bad argument #0 to 'pack' (MessagePack pack needs input.)");
@@ -105,28 +106,32 @@ fn write_number(out: &mut Vec<u8>, number: f64) {
 
 /// `cmsgpack.unpack(data)`
 unsafe extern "C-unwind" fn unpack_all(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `pack`.
+    // SAFETY: only scripts call this function, and this library holds no value that needs dropping
+    // if a Lua error is raised.
     let (stack, _) = unsafe { Stack::enter(state) };
     unpack(stack, stack.text_argument(), 0.0, 0.0)
 }
 
 /// `cmsgpack.unpack_one(data, [offset])`
 unsafe extern "C-unwind" fn unpack_one(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `pack`.
+    // SAFETY: only scripts call this function, and this library holds no value that needs dropping
+    // if a Lua error is raised.
     let (stack, _) = unsafe { Stack::enter(state) };
     unpack(stack, stack.text_argument(), 1.0, stack.number_argument(2, Some(0.0)))
 }
 
 /// `cmsgpack.unpack_limit(data, limit, [offset])`
 unsafe extern "C-unwind" fn unpack_limit(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `pack`.
+    // SAFETY: only scripts call this function, and this library holds no value that needs dropping
+    // if a Lua error is raised.
     let (stack, _) = unsafe { Stack::enter(state) };
     let data = stack.text_argument();
     let limit = stack.number_argument(2, None);
     unpack(stack, data, limit, stack.number_argument(3, Some(0.0)))
 }
 
-/// Pushes the results, and returns their number. With a limit or an offset, the first is the next offset.
+/// Decodes values from `data` onto the Lua stack and returns the number of results. If a limit or
+/// offset is given, the first result is the offset at which to continue.
 fn unpack(stack: Stack<'_>, data: &[u8], limit: f64, offset: f64) -> c_int {
     let length = data.len();
     if limit < 0.0 || offset < 0.0 {
@@ -160,12 +165,13 @@ struct Reader<'d> {
 }
 
 impl<'d> Reader<'d> {
-    /// Runs the decoder for the next marker, which can only fail at the end of the input.
+    /// Decodes the next item with `decoder`. Its marker has already been checked, so a failure
+    /// means that the input is truncated.
     fn read<T, E>(&mut self, decoder: fn(&mut &'d [u8]) -> Result<T, E>) -> T {
         decoder(&mut self.rest).ok().unwrap_or_else(|| self.stack.fail(TRUNCATED))
     }
 
-    /// Pushes the next value.
+    /// Decodes the next value and pushes it onto the Lua stack.
     fn value(&mut self, depth: usize) {
         let stack = self.stack;
         stack.count_decoded();

@@ -1,4 +1,4 @@
-//! Functions in Rust that scripts call.
+//! Exposes Rust functions to scripts.
 //!
 //! ```text
 //!  script ─▶ raise_or_return (C) ─▶ function of mlua ─▶ Rust
@@ -6,13 +6,14 @@
 //!                 └── kind, value ────────┘   a value is returned, an error is raised
 //! ```
 //!
-//! A function of mlua cannot raise a table, as the functions of Redis do. It also needs a reference for
-//! each argument, of which there are too few for a long `unpack`. So a function in C is in front of
-//! it, which packs the arguments into a table and raises the error.
+//! An mlua function cannot raise a table as its error, which the `redis` functions must do. It also
+//! needs one reference per argument, and there are too few references for a long `unpack`. Each
+//! function is therefore wrapped in a C function that packs the arguments into a table and raises
+//! any error.
 //!
 //! # Invariants
-//! - No function returns an error to mlua. That would give the script a userdata with a finalizer,
-//!   which mlua cannot find again as the key of a table.
+//! - No function returns an error to mlua. Doing so would hand the script a userdata with a
+//!   finalizer, which mlua cannot look up again once it is used as a table key.
 
 use std::ffi::c_int;
 
@@ -21,26 +22,26 @@ use mlua::{Function, Lua, Table, Value, ffi};
 use crate::guards::raise;
 use crate::memory::{self, NO_MEMORY, Refusable};
 
-/// The arguments of a call.
+/// The arguments that a script passed to a Rust function.
 pub(crate) struct Arguments {
     table: Table,
     count: usize,
 }
 
-/// What a function returns to the script.
+/// The values that a Rust function returns to the script.
 pub(crate) enum Returned {
     One(Value),
-    /// The first elements of a table.
+    /// Multiple return values, given as a table and the number of elements to take from it.
     Many(Table, usize),
 }
 
-/// The error that a function raises.
+/// An error that a Rust function raises in the calling script.
 pub(crate) enum Failure {
-    /// A message. The position in the script is put before it.
+    /// An error message, which is prefixed with the position in the script.
     Message(String),
-    /// A value, as it is.
+    /// A Lua value that is raised unchanged.
     Value(Value),
-    /// An error of the interpreter, such as a lack of memory.
+    /// An error from the interpreter itself, such as running out of memory.
     Lua(mlua::Error),
 }
 
@@ -52,14 +53,15 @@ impl From<mlua::Error> for Failure {
 
 pub(crate) type NativeResult = Result<Returned, Failure>;
 
-/// What the function in C does with the value.
+/// The first of the codes that tell `raise_or_return` how to handle a result. This one returns a
+/// single value.
 const ONE: i32 = 0;
 const MANY: i32 = 1;
 const RAISE: i32 = 2;
 const RAISE_WITH_POSITION: i32 = 3;
 const RAISE_NO_MEMORY: i32 = 4;
 
-/// Creates a function for scripts.
+/// Wraps a Rust closure as a Lua function that scripts can call.
 pub(crate) fn function(
     lua: &Lua,
     native: impl Fn(&Lua, &Arguments) -> NativeResult + 'static,
@@ -81,18 +83,18 @@ pub(crate) fn function(
     unsafe { lua.exec_raw::<Function>(inner, push_raise_or_return) }
 }
 
-/// Replaces the function on the stack by one that raises its errors.
+/// Wraps the function on top of the stack in a `raise_or_return` closure.
 fn push_raise_or_return(state: *mut ffi::lua_State) {
-    // SAFETY: `exec_raw` calls this with a valid state, on whose stack the function is.
+    // SAFETY: `exec_raw` passes a valid state with the function on top of its stack.
     unsafe { ffi::lua_pushcclosure(state, raise_or_return, 1) }
 }
 
 /// Calls its first upvalue with the arguments in a table, and returns or raises the result.
 #[expect(clippy::multiple_unsafe_ops_per_block, reason = "a function of C, line by line")]
 unsafe extern "C-unwind" fn raise_or_return(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: Lua guarantees 20 free slots of the stack above the arguments. No value of this
-    // function needs to be dropped, so an error of Lua may leave it at any call. Only scripts call
-    // it, so the interpreter has the allocator of `memory::install`.
+    // SAFETY: Lua guarantees 20 free stack slots above the arguments, and no local needs dropping
+    // if a Lua error is raised. Only scripts call this function, so the allocator from
+    // `memory::install` is in use.
     unsafe {
         let count = ffi::lua_gettop(state);
         ffi::lua_createtable(state, count, 0);
@@ -136,12 +138,12 @@ unsafe extern "C-unwind" fn raise_or_return(state: *mut ffi::lua_State) -> c_int
     }
 }
 
-/// The error for an invalid argument, as the libraries of Lua write it.
+/// Creates a "bad argument" error in the format of Lua's standard library.
 pub(crate) fn bad_argument(index: usize, function: &str, why: &str) -> Failure {
     Failure::Message(format!("bad argument #{index} to '{function}' ({why})"))
 }
 
-/// The name of a value's type in Lua.
+/// Returns the Lua type name of `value`.
 pub(crate) fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Nil => "nil",
@@ -155,7 +157,7 @@ pub(crate) fn type_name(value: &Value) -> &'static str {
     }
 }
 
-/// The number that a value is. Strings are not converted.
+/// Returns `value` as an `f64` if it is a number. Strings are not coerced.
 pub(crate) fn as_number(value: &Value) -> Option<f64> {
     match value {
         Value::Integer(number) => Some(*number as f64),
@@ -169,12 +171,13 @@ impl Arguments {
         self.count
     }
 
-    /// Argument `index`, from 1, or nil.
+    /// Returns the argument at the 1-based `index`, or nil if it is missing.
     pub(crate) fn get(&self, index: usize) -> mlua::Result<Value> {
         self.table.raw_get(index)
     }
 
-    /// Argument `index`, which must be a string or a number.
+    /// Returns the argument at `index` as a string. Numbers are coerced, and other types are an
+    /// error.
     pub(crate) fn string(
         &self,
         lua: &Lua,
@@ -192,7 +195,8 @@ impl Arguments {
         }
     }
 
-    /// Argument `index`, which must be a number or the text of one.
+    /// Returns the argument at `index` as a number. Numeric strings are coerced, and other values
+    /// are an error.
     pub(crate) fn number(&self, lua: &Lua, index: usize, function: &str) -> Result<f64, Failure> {
         let value = self.get(index)?;
         if let Some(number) = as_number(&value) {
@@ -205,7 +209,7 @@ impl Arguments {
         converted.ok_or_else(|| self.unexpected(&value, index, function, "number"))
     }
 
-    /// As [`number`](Arguments::number), or `default` if the argument is missing.
+    /// Like [`number`](Arguments::number), but returns `default` if the argument is missing.
     pub(crate) fn number_or(
         &self,
         lua: &Lua,
@@ -225,7 +229,7 @@ impl Arguments {
     }
 }
 
-/// The message without a traceback, on one line.
+/// Returns the first line of an error's message, without the traceback.
 pub(crate) fn message(error: &mlua::Error) -> String {
     match error {
         mlua::Error::SyntaxError { message, .. }

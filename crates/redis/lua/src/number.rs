@@ -1,13 +1,14 @@
-//! Numbers as text, in the formats of C and of Redis.
+//! Formats and parses numbers the way C and Redis do.
 
-/// The integer that a number is, unless it is so large that its text has an exponent.
+/// Converts `number` to an integer, or returns `None` if it has a fractional part or is large
+/// enough to be formatted with an exponent.
 pub(crate) fn whole(number: f64) -> Option<i64> {
     const LARGEST: f64 = (i64::MAX / 2) as f64;
     (number.abs() <= LARGEST && number.trunc() == number).then_some(number as i64)
 }
 
-/// The text of a number as an argument of a command: an integer without an exponent, or the fewest
-/// digits that mean the same number.
+/// Formats a number as a command argument. Integers have no exponent, and other numbers use the
+/// fewest digits that round-trip.
 pub(crate) fn argument(number: f64) -> String {
     if let Some(whole) = whole(number) {
         return whole.to_string();
@@ -34,12 +35,12 @@ pub(crate) fn argument(number: f64) -> String {
     format!("{sign}{first}{point}{rest}e{exponent_sign}{size}")
 }
 
-/// The text of a number with at most `precision` digits, as `%.14g` of C writes it.
+/// Formats a number with at most `precision` significant digits, like `%.14g` in C.
 pub(crate) fn general(number: f64, precision: usize) -> String {
     if !number.is_finite() {
         return argument(number);
     }
-    // Zero may have a sign.
+    // Zero is excluded from the integer fast path, because negative zero must keep its sign.
     let is_short = |whole: &i64| *whole != 0 && (whole.abs().ilog10() as usize) < precision;
     if let Some(whole) = whole(number).filter(is_short) {
         return whole.to_string();
@@ -59,13 +60,14 @@ pub(crate) fn general(number: f64, precision: usize) -> String {
     format!("{sign}{first}{point}{rest}e{exponent_sign}{:02}", exponent.abs())
 }
 
-/// The digits of a number like `1.25e-7`, and its exponent.
+/// Splits a number in scientific notation, such as `1.25e-7`, into its digits and its exponent.
 fn digits(text: &str) -> (String, i32) {
     let (mantissa, exponent) = text.split_once('e').unwrap_or((text, "0"));
     (mantissa.replace('.', ""), exponent.parse().unwrap_or_default())
 }
 
-/// Writes digits without an exponent. The first digit is worth ten to the power of `exponent`.
+/// Formats `digits` in fixed-point notation, where the first digit has the weight 10 to the power
+/// of `exponent`.
 fn fixed(digits: &str, exponent: i32) -> String {
     let Ok(before) = usize::try_from(exponent + 1) else {
         return format!("0.{}{digits}", "0".repeat((-exponent - 1) as usize));
@@ -78,7 +80,8 @@ fn fixed(digits: &str, exponent: i32) -> String {
     }
 }
 
-/// Reads the number at the beginning of a text, as `strtod` of C does. Returns it with its length.
+/// Parses the number at the start of `text`, like `strtod` in C. Returns the number and how many
+/// bytes it occupies.
 pub(crate) fn parse_prefix(text: &[u8]) -> Option<(f64, usize)> {
     let (sign, start) = match text.first() {
         Some(b'-') => (-1.0, 1),

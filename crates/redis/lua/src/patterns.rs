@@ -1,23 +1,24 @@
-//! The patterns of Lua 5.1: `%a+`, `(%d*)-`, …
+//! An interruptible matcher for Lua 5.1 patterns such as `%a+` and `(%d*)-`.
 //!
-//! The matcher has the structure of that in Lua's `lstrlib.c` (MIT license), so that its results
-//! and errors are the same.
+//! The matcher follows the structure of the one in Lua's `lstrlib.c` (MIT license), so that it
+//! produces the same results and errors.
 //!
-//! Lua's own implementation tries all possibilities, however many there are, and recurses as deeply
-//! as the pattern is long. No hook could stop it, and it could overflow the stack. This one counts
-//! its steps, and has the limit of depth of later versions.
+//! Lua's own implementation backtracks without limit, and its recursion depth grows with the length
+//! of the pattern. No hook can interrupt it, and it can overflow the stack. This implementation
+//! counts its steps and enforces the depth limit of later Lua versions.
 
 use std::ffi::CStr;
 
 use crate::redis::{STOPPED, Shared};
 
 const MAX_CAPTURES: usize = 32;
-/// Maximum number of captures and repetitions in a pattern.
+/// Maximum recursion depth of the matcher, which limits the number of captures and repetitions in a
+/// pattern.
 const MAX_DEPTH: u32 = 200;
-/// Characters of a set that are compared in one step.
+/// Number of character comparisons that count as one step of work.
 const COMPARED_AT_ONCE: usize = 8;
 
-/// What a pattern has captured.
+/// A substring or position captured by a pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Capture {
     pub start: usize,
@@ -26,29 +27,30 @@ pub(crate) struct Capture {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Length {
-    /// The capture has no end yet.
+    /// The capture's closing parenthesis has not been matched yet.
     Open,
-    /// `()` captures the position.
+    /// A position capture, written `()`.
     Position,
     Bytes(usize),
 }
 
-/// The end of what matches, if anything does. The error is a message.
+/// The end offset of a match, `None` if there is no match, or an error message.
 type Match = Result<Option<usize>, &'static CStr>;
 
-/// Finds a pattern in a text. It needs no destructor, as errors of Lua skip them.
+/// Matches a pattern against a string. This type must not need a destructor, because Lua errors
+/// skip destructors.
 pub(crate) struct Matcher<'t> {
     text: &'t [u8],
     pattern: &'t [u8],
     shared: &'t Shared,
     captures: [Capture; MAX_CAPTURES],
-    /// Number of captures.
+    /// Number of entries of `captures` that are in use.
     level: usize,
     depth: u32,
 }
 
 impl<'t> Matcher<'t> {
-    /// `pattern` contains no zero.
+    /// Creates a matcher. `pattern` must not contain a NUL byte.
     pub(crate) fn new(text: &'t [u8], pattern: &'t [u8], shared: &'t Shared) -> Matcher<'t> {
         let captures = [Capture { start: 0, length: Length::Open }; MAX_CAPTURES];
         Matcher { text, pattern, shared, captures, level: 0, depth: 0 }
@@ -58,7 +60,7 @@ impl<'t> Matcher<'t> {
         &self.captures[..self.level]
     }
 
-    /// The first match that begins at `start` or later: its beginning and its end.
+    /// Returns the start and end offsets of the first match at or after `start`.
     pub(crate) fn find(
         &mut self,
         start: usize,
@@ -75,7 +77,7 @@ impl<'t> Matcher<'t> {
         Ok(None)
     }
 
-    /// Matches the pattern at `start`.
+    /// Tries to match the pattern at exactly offset `start` of the text.
     pub(crate) fn match_at(&mut self, start: usize) -> Match {
         (self.level, self.depth) = (0, 0);
         self.nested(start, 0)
@@ -85,12 +87,12 @@ impl<'t> Matcher<'t> {
         if self.shared.works(steps) { Err(STOPPED) } else { Ok(()) }
     }
 
-    /// A byte of the pattern, or 0 at its end.
+    /// Returns the pattern byte at offset `place`, or 0 past the end.
     fn at(&self, place: usize) -> u8 {
         self.pattern.get(place).copied().unwrap_or(0)
     }
 
-    /// Matches the pattern from `place` on with the text from `start` on.
+    /// Matches `pattern[place..]` against `text[start..]`, enforcing the recursion limit.
     fn nested(&mut self, start: usize, place: usize) -> Match {
         if self.depth == MAX_DEPTH {
             return Err(c"pattern too complex");
@@ -144,7 +146,8 @@ impl<'t> Matcher<'t> {
         }
     }
 
-    /// Matches as many characters as possible with the class between `place` and `next`.
+    /// Greedily repeats the character class at `place..next`, then backtracks until the rest of the
+    /// pattern matches.
     fn longest(&mut self, start: usize, place: usize, next: usize) -> Match {
         let steps = 1 + (next - place) / COMPARED_AT_ONCE;
         let mut end = start;
@@ -163,7 +166,8 @@ impl<'t> Matcher<'t> {
         }
     }
 
-    /// Matches as few characters as possible.
+    /// Repeats the character class at `place..next` as few times as possible for the rest of the
+    /// pattern to match.
     fn shortest(&mut self, mut start: usize, place: usize, next: usize) -> Match {
         let steps = 1 + (next - place) / COMPARED_AT_ONCE;
         loop {
@@ -202,7 +206,7 @@ impl<'t> Matcher<'t> {
         Ok(found)
     }
 
-    /// `%1`: what capture 1 has matched.
+    /// Matches a back-reference such as `%1`, which repeats the text of an earlier capture.
     fn captured_again(&self, start: usize, digit: u8) -> Match {
         let capture = digit.checked_sub(b'1').and_then(|it| self.captures().get(usize::from(it)));
         let known = match capture {
@@ -218,7 +222,7 @@ impl<'t> Matcher<'t> {
         Ok(self.text[start..].starts_with(known).then(|| start + known.len()))
     }
 
-    /// `%bxy`: from an `x` to its `y`.
+    /// Matches `%bxy`, the text from an `x` to the `y` that balances it.
     fn balanced(&self, start: usize, place: usize) -> Match {
         let opening = self.at(place);
         let closing = self.at(place + 1);
@@ -244,7 +248,8 @@ impl<'t> Matcher<'t> {
         Ok(None)
     }
 
-    /// `%f[set]`: the set begins here. Returns where the pattern goes on.
+    /// Matches the frontier `%f[set]`, a transition from a character outside the set to one inside
+    /// it. Returns the offset of the next pattern item.
     fn frontier(&self, start: usize, place: usize) -> Match {
         if self.at(place) != b'[' {
             return Err(c"missing '[' after '%f' in pattern");
@@ -258,7 +263,7 @@ impl<'t> Matcher<'t> {
         Ok(begins.then_some(next))
     }
 
-    /// Where the class that begins at `place` ends.
+    /// Returns the pattern offset just past the character class that starts at `place`.
     fn class_end(&self, place: usize) -> Result<usize, &'static CStr> {
         let mut next = place + 1;
         match self.at(place) {
@@ -266,7 +271,8 @@ impl<'t> Matcher<'t> {
             b'%' => Ok(next + 1),
             b'[' => {
                 next += usize::from(self.at(next) == b'^');
-                // The first character may be a bracket.
+                // Consume a character before looking for `]`, because a set may start with a
+                // literal `]`.
                 loop {
                     let character = self.at(next);
                     if character == 0 {
@@ -283,7 +289,8 @@ impl<'t> Matcher<'t> {
         }
     }
 
-    /// Whether a character of the text is in the class between `place` and `next`.
+    /// Returns whether the text byte at `start` belongs to the character class at `place..next` of
+    /// the pattern.
     fn is_single(&self, start: usize, place: usize, next: usize) -> bool {
         let Some(byte) = self.text.get(start).copied() else { return false };
         match self.at(place) {
@@ -294,7 +301,8 @@ impl<'t> Matcher<'t> {
         }
     }
 
-    /// Whether a character is in the set whose brackets are at `place` and `last`.
+    /// Returns whether `byte` belongs to the set whose brackets are at pattern offsets `place` and
+    /// `last`.
     fn is_in_set(&self, byte: u8, mut place: usize, last: usize) -> bool {
         let is_negated = self.at(place + 1) == b'^';
         place += 1 + usize::from(is_negated);
@@ -314,7 +322,8 @@ impl<'t> Matcher<'t> {
     }
 }
 
-/// Whether a character is in a class like `%a`. In upper case, the class has all others.
+/// Returns whether `byte` belongs to a class such as `%a`. An uppercase class letter denotes the
+/// complement.
 fn is_in_class(byte: u8, class: u8) -> bool {
     let is_in = match class.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),

@@ -1,5 +1,5 @@
-//! `math.random` and `math.randomseed` with the numbers of Redis: those of `lrand48`, on every
-//! system.
+//! Implements `math.random` and `math.randomseed` with the `lrand48` generator, so that they
+//! produce the same sequence as Redis on every platform.
 
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,13 +12,13 @@ use crate::redis::Shared;
 const MULTIPLIER: u64 = 0x5_DEEC_E66D;
 const INCREMENT: u64 = 0xB;
 const MASK: u64 = (1 << 48) - 1;
-/// The state before the first seed.
+/// The generator's state before it is first seeded.
 const START: u64 = 0x1234_ABCD_330E;
-/// The result is below this.
+/// Exclusive upper bound of the generated integers.
 const RANGE: u64 = i32::MAX as u64;
 
-/// A sequence of random numbers. All scripts of a server share one, whatever their threads, so no
-/// two of them get the same numbers.
+/// The pseudorandom number generator for scripts. A server shares one generator across all threads,
+/// so that no two scripts see the same sequence.
 #[derive(Debug)]
 pub struct Random(AtomicU64);
 
@@ -29,7 +29,7 @@ impl Default for Random {
 }
 
 impl Random {
-    /// The next number, from 0 to 1.
+    /// Returns the next number in the range `[0, 1)`.
     fn next(&self) -> f64 {
         let after = |state: u64| state.wrapping_mul(MULTIPLIER).wrapping_add(INCREMENT) & MASK;
         let before =
@@ -43,7 +43,7 @@ impl Random {
     }
 }
 
-/// Replaces the functions in the table `math`.
+/// Installs `random` and `randomseed` in the `math` table.
 pub(crate) fn install(lua: &Lua, math: &Table, shared: &Rc<Shared>) -> mlua::Result<()> {
     let state = Rc::clone(shared);
     let random = native::function(lua, move |lua, arguments| {

@@ -1,4 +1,5 @@
-//! The table `redis`: errors, the log, functions. [`commands`] has the functions that run commands.
+//! The `redis` table that scripts use for error replies, logging and function registration. The
+//! functions that run commands are in [`commands`].
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -18,7 +19,7 @@ use crate::native::{self, Arguments, Failure, NativeResult, Returned, as_number}
 use crate::script::{Flags, sha1_hex};
 use crate::{commands, convert};
 
-/// The version of Redis whose scripts run here.
+/// The Redis version reported to scripts, as a string and as a number.
 const VERSION: (&str, u32) = ("8.0.0", 0x0008_0000);
 const LEVELS: [(&str, LogLevel); 4] = [
     ("LOG_DEBUG", LogLevel::Debug),
@@ -27,27 +28,28 @@ const LEVELS: [(&str, LogLevel); 4] = [
     ("LOG_WARNING", LogLevel::Warning),
 ];
 
-/// The error that ends a script when the host has stopped it.
+/// The error raised in a script after the host has stopped it.
 pub(crate) const STOPPED: &CStr = c"the script was stopped";
-/// Steps of work after which the host is asked whether the script may go on. A step takes a few
+/// Number of work steps between asking the host whether the script may continue. A step takes a few
 /// nanoseconds.
 pub(crate) const WORK_INTERVAL: usize = 100_000;
-/// Steps that an element counts for which Rust reads or writes.
+/// Steps charged for each element that Rust code reads or writes on behalf of a script.
 const ELEMENT: usize = 20;
 /// Bytes that are hashed in one step.
 const HASHED_AT_ONCE: usize = 4;
 /// Maximum length of a command, in bytes.
 const MAX_COMMAND: usize = 1 << 30;
-/// Memory for replies that is kept for the next script, in bytes.
+/// Capacity of the reply buffer that is retained for the next script, in bytes.
 const REPLY_KEPT: usize = 1 << 20;
-/// Maximum number of functions of a library: `mlua` has references for some thousand values.
+/// Maximum number of functions per library, because `mlua` can only hold references to a few
+/// thousand values.
 const MAX_FUNCTIONS: usize = 1024;
-/// Maximum length of a name or a description, in bytes.
+/// Maximum length of a function's name or description, in bytes.
 const MAX_TEXT: usize = 64 << 10;
-/// Maximum length of a message in the log, in characters.
+/// Maximum length of a `redis.log` message, in characters.
 const MAX_LOGGED: usize = 1024;
 
-/// A script has exceeded its limits in Rust.
+/// The error returned when a script exceeds its time or memory limit inside a Rust function.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Exceeded(pub &'static str);
 
@@ -57,26 +59,27 @@ impl From<Exceeded> for Failure {
     }
 }
 
-/// The state of the running script, which all functions share.
+/// The state of the running script, shared by all the native functions that it calls.
 pub(crate) struct Shared {
     pub host: HostSlot,
-    /// The protocol that the script has chosen by `redis.setresp`.
+    /// The protocol version that the script selected with `redis.setresp`.
     pub protocol: Cell<Protocol>,
-    /// The functions of the library that is being loaded.
+    /// The functions registered so far by the library that is being loaded.
     pub registered: RefCell<Vec<(FunctionInfo, Function)>>,
     /// Whether the host has stopped the script.
     is_stopped: Cell<bool>,
-    /// The panic of the host that has stopped the script.
+    /// The payload of a panic in the host, which is resumed once the script has stopped.
     pub panic: Cell<Option<Box<dyn Any + Send>>>,
     /// Whether scripts may have written to a table of the sandbox since it was last cleaned.
     pub has_written_raw: Cell<bool>,
-    /// Reused for commands.
+    /// A reusable buffer for command arguments.
     pub words: RefCell<OwnedRequest>,
-    /// Reused for replies of commands, and by `cjson` and `cmsgpack`.
+    /// A reusable buffer for command replies, which `cjson` and `cmsgpack` also use as scratch
+    /// space.
     pub reply: RefCell<Vec<u8>>,
-    /// Steps of work since the host was last asked because of them.
+    /// Steps of native work since this counter last triggered a check with the host.
     steps: Cell<usize>,
-    /// Instructions since the host was last asked because of them.
+    /// Lua instructions executed since this counter last triggered a check with the host.
     instructions: Cell<usize>,
     pub memory: Memory,
     pub json: SharedOptions,
@@ -100,22 +103,23 @@ impl Shared {
         }
     }
 
-    /// Maximum length of a command, in bytes.
+    /// Returns the maximum length of a command in bytes, given the memory that is still available.
     pub(crate) fn longest_command(&self) -> usize {
         self.memory.room().min(MAX_COMMAND)
     }
 
-    /// Whether the script must end, and start again elsewhere if the host wants that.
+    /// Returns whether the script must stop. The host may then choose to restart it on another
+    /// thread.
     pub(crate) fn is_stopped(&self) -> bool {
         self.is_stopped.get() || self.memory.has_refused()
     }
 
-    /// Stops the script.
+    /// Marks the script as stopped, so that it fails at its next check.
     pub(crate) fn stop(&self) {
         self.is_stopped.set(true);
     }
 
-    /// Ends a script. Returns whether it was stopped.
+    /// Resets the per-script state, and returns whether the script had been stopped.
     pub(crate) fn end(&self) -> bool {
         let is_stopped = self.is_stopped();
         self.memory.end();
@@ -123,8 +127,8 @@ impl Shared {
         is_stopped
     }
 
-    /// Frees the memory that only unusually long commands and replies needed. Must not be called by
-    /// a function of Lua.
+    /// Shrinks the buffers after unusually long commands or replies. Must not be called from inside
+    /// a Lua function.
     pub(crate) fn free_buffers(&self) {
         self.words.borrow_mut().clear();
         let mut reply = self.reply.borrow_mut();
@@ -132,9 +136,9 @@ impl Shared {
         reply.shrink_to(REPLY_KEPT);
     }
 
-    /// Calls `use_host` with the host. Returns `None` if no script runs, or if the host panics. As
-    /// a panic must not unwind the frames of Lua, it first stops the script, and is resumed after
-    /// it.
+    /// Calls `use_host` with the host. Returns `None` if no script is running or if the host
+    /// panics. A panic must not unwind through Lua's frames, so it is caught here and resumed after
+    /// the script has stopped.
     pub(crate) fn with_host<R>(&self, use_host: impl FnOnce(&mut dyn Host) -> R) -> Option<R> {
         let used = catch_unwind(AssertUnwindSafe(|| self.host.with(use_host)));
         used.unwrap_or_else(|panic| {
@@ -144,7 +148,7 @@ impl Shared {
         })
     }
 
-    /// Asks the host whether the script must end.
+    /// Asks the host whether the script must stop, and returns `true` if so.
     pub(crate) fn is_over(&self) -> bool {
         if !self.is_stopped() && self.with_host(|host| host.check()) == Some(Verdict::Stop) {
             self.stop();
@@ -152,7 +156,7 @@ impl Shared {
         self.is_stopped()
     }
 
-    /// Counts instructions of Lua. Returns whether the script must end.
+    /// Charges for executed Lua instructions, and returns whether the script must stop.
     pub(crate) fn executes(&self, instructions: usize) -> bool {
         let instructions = self.instructions.get() + instructions;
         if instructions >= CHECK_INTERVAL {
@@ -160,15 +164,16 @@ impl Shared {
             return self.is_over();
         }
         self.instructions.set(instructions);
-        // Each of them may have taken long.
+        // The hook fired early because individual instructions may be slow, so check the elapsed
+        // time.
         if !self.is_stopped() && self.with_host(|host| host.check_time()) == Some(Verdict::Stop) {
             self.stop();
         }
         self.is_stopped()
     }
 
-    /// Counts work that takes no instructions of Lua. Returns whether the script must end. The
-    /// caller must raise an error then.
+    /// Charges for work that executes no Lua instructions. Returns whether the script must stop, in
+    /// which case the caller must raise an error.
     #[inline]
     pub(crate) fn works(&self, steps: usize) -> bool {
         let steps = self.steps.get().saturating_add(steps);
@@ -180,15 +185,16 @@ impl Shared {
         self.is_over()
     }
 
-    /// Called for each element that Rust reads or writes for a script, with the bytes written so
-    /// far. The limits of Lua do not apply there: a table that contains itself twice takes little
-    /// memory, and its text has no end.
+    /// Checks the script's limits for one element that Rust code reads or writes, given the number
+    /// of bytes written so far. Lua's own limits do not cover this work: a table that contains
+    /// itself twice uses little memory, but its serialized form is infinite.
     pub(crate) fn visit(&self, written: usize) -> Result<(), Exceeded> {
         self.extend(written, 0)
     }
 
-    /// Called for each element that `struct` creates. No instruction runs meanwhile, and `mlua`
-    /// leaves several times its size as garbage.
+    /// Collects garbage if a collection is due. The `struct` library calls this for every element
+    /// that it creates, because the instruction hook does not fire there, and `mlua` leaves several
+    /// times the element's size in garbage.
     pub(crate) fn collect_if_due(&self, lua: &Lua) -> mlua::Result<()> {
         match self.memory.is_collection_due() {
             true => self.memory.collecting(|| lua.gc_collect()),
@@ -196,7 +202,7 @@ impl Shared {
         }
     }
 
-    /// As [`visit`](Shared::visit), for an element that adds `more` bytes.
+    /// Like [`visit`](Shared::visit), for an element that adds `more` bytes to the output.
     pub(crate) fn extend(&self, written: usize, more: usize) -> Result<(), Exceeded> {
         let length = written.saturating_add(more);
         if self.memory.refuses(length) {
@@ -205,7 +211,7 @@ impl Shared {
         if self.works(ELEMENT + more / COPIED_AT_ONCE) {
             return Err(Exceeded("the script was stopped"));
         }
-        // Small blocks are never refused.
+        // Check the memory limit explicitly, because the allocator never rejects small blocks.
         if self.memory.is_exceeded() {
             return Err(Exceeded("not enough memory"));
         }
@@ -217,7 +223,7 @@ impl Shared {
     }
 }
 
-/// The table `redis` for scripts and functions.
+/// Builds the `redis` table that running scripts and functions see.
 pub(crate) fn for_scripts(lua: &Lua, shared: &Rc<Shared>) -> mlua::Result<Table> {
     let table = common(lua, shared)?;
     commands::install(lua, &table, shared)?;
@@ -234,7 +240,8 @@ pub(crate) fn for_scripts(lua: &Lua, shared: &Rc<Shared>) -> mlua::Result<Table>
     {
         table.raw_set(name, flags)?;
     }
-    // The effects of a script are always replicated, and there is no debugger.
+    // These functions are stubs, because a script's effects are always replicated and there is no
+    // debugger.
     for (name, value) in [
         ("replicate_commands", Value::Boolean(true)),
         ("breakpoint", Value::Boolean(false)),
@@ -245,7 +252,7 @@ pub(crate) fn for_scripts(lua: &Lua, shared: &Rc<Shared>) -> mlua::Result<Table>
     Ok(table)
 }
 
-/// The table `redis` while a library is loaded.
+/// Builds the restricted `redis` table that a library sees while it is being loaded.
 pub(crate) fn for_loading(lua: &Lua, shared: &Rc<Shared>) -> mlua::Result<Table> {
     let table = common(lua, shared)?;
     let shared = Rc::clone(shared);
@@ -271,7 +278,7 @@ fn common(lua: &Lua, shared: &Rc<Shared>) -> mlua::Result<Table> {
     Ok(table)
 }
 
-/// Raises a table with the message, as the functions of Redis do.
+/// Raises `message` as an error table, the way Redis does.
 fn raise(lua: &Lua, message: &str) -> NativeResult {
     Err(Failure::Value(message_table(lua, message)?))
 }
@@ -322,7 +329,8 @@ fn single_field(lua: &Lua, arguments: &Arguments, field: &str) -> NativeResult {
     Ok(Returned::One(Value::Table(table)))
 }
 
-/// `redis.set_repl(flags)`: all effects are replicated, whatever the flags.
+/// Implements `redis.set_repl(flags)`. The flags are validated but ignored, because all effects are
+/// always replicated.
 fn set_replication(lua: &Lua, arguments: &Arguments) -> NativeResult {
     if arguments.len() != 1 {
         return raise(lua, "redis.set_repl() requires one argument.");
@@ -378,7 +386,8 @@ impl From<&str> for Refusal {
     }
 }
 
-/// `redis.register_function(name, callback)`, or with a table of named arguments.
+/// Implements `redis.register_function`, which takes either a name and a callback, or a table of
+/// named arguments.
 fn register(lua: &Lua, arguments: &Arguments, shared: &Shared) -> Result<(), Refusal> {
     let (info, callback) = match arguments.len() {
         1 => match arguments.get(1)? {

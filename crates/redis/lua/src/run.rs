@@ -1,5 +1,5 @@
-//! Runs a compiled function and writes its result, without values of `mlua`: each of these would
-//! take several allocations.
+//! Runs a compiled function and writes its result. This uses Lua's C API directly, because each
+//! `mlua` value would cost several allocations.
 //!
 //! ```text
 //!  Runner::run ─ protected call ─▶ enter ─ protected call ─▶ the function
@@ -21,40 +21,41 @@ use crate::memory::Refusable;
 use crate::redis::{Exceeded, Shared};
 use crate::strings::push_text;
 
-/// The upvalue of `enter` that is the table with the globals.
+/// Index of the upvalue of `enter` that holds the table of globals.
 const VISIBLE: c_int = ffi::lua_upvalueindex(1);
-/// The upvalue that is called with the errors of functions.
+/// Index of the upvalue of `enter` that holds the error handler.
 const HANDLER: c_int = ffi::lua_upvalueindex(2);
-/// The upvalues that are the names of the globals with arguments.
+/// Index of the upvalue of `enter` that holds the global name `"KEYS"`.
 const KEYS: c_int = ffi::lua_upvalueindex(3);
 const ARGV: c_int = ffi::lua_upvalueindex(4);
 
-/// How a function gets its keys and its other arguments.
+/// How keys and other arguments are passed to a script or function.
 #[derive(Clone, Copy)]
 pub(crate) enum Input<'w> {
-    /// In the globals `KEYS` and `ARGV`.
+    /// Passes the keys and arguments in the globals `KEYS` and `ARGV`.
     Globals(Args<'w>, Args<'w>),
-    /// As two tables.
+    /// Passes the keys and arguments as two table parameters.
     Tables(Args<'w>, Args<'w>),
     Nothing,
 }
 
-/// Why a run has no result.
+/// The reason why a Lua function produced no result.
 pub(crate) enum RunFailure {
-    /// The function has raised this value.
+    /// The function raised this value as an error.
     Raised(Value),
     Message(String),
 }
 
-/// What `enter` needs. No field needs to be dropped, as errors of Lua jump over its frame.
+/// The inputs and outcome of a call to `enter`. No field may need dropping, because a Lua error
+/// jumps over that function's frame.
 struct Run<'r, 'b> {
-    /// The place of the function in the registry.
+    /// Registry index of the function to run.
     function: c_int,
     input: Input<'r>,
     shared: &'r Shared,
-    /// `None` if the result does not matter.
+    /// Where to write the result, or `None` to discard it.
     reply: Option<&'r mut Reply<'b>>,
-    /// The place in the registry for the error that the function raises.
+    /// Registry index at which to store an error raised by the function.
     error: c_int,
     outcome: Outcome,
 }
@@ -66,19 +67,19 @@ enum Outcome {
     Exceeded(Exceeded),
 }
 
-/// Runs functions of the registry.
+/// Runs functions that are stored in the Lua registry.
 pub(crate) struct Runner {
-    /// The main thread of Lua.
+    /// The interpreter's main Lua thread.
     state: *mut lua_State,
-    /// The function `enter`.
+    /// Registry key of the C closure that wraps `enter`.
     enter: RegistryKey,
-    /// The last error, or `true`.
+    /// Registry slot that holds the last error, or `true` as a placeholder.
     error: RegistryKey,
 }
 
 impl Runner {
-    /// `visible` has the globals of scripts. `handler` is called with the errors of functions. Must
-    /// not be called by a function of Lua.
+    /// Creates a runner that uses `visible` as the scripts' globals and `handler` as their error
+    /// handler. Must not be called from inside a Lua function.
     pub(crate) fn new(lua: &Lua, visible: &Table, handler: &Function) -> mlua::Result<Runner> {
         let mut main = ptr::null_mut();
         let push = |state: *mut lua_State| {
@@ -92,16 +93,16 @@ impl Runner {
         Ok(Runner { state: main, enter, error: lua.create_registry_value(true)? })
     }
 
-    /// The main thread of Lua.
+    /// Returns the interpreter's main Lua thread.
     pub(crate) fn state(&self) -> *mut lua_State {
         self.state
     }
 
-    /// Runs a function, and writes its result to `reply`.
+    /// Runs a function and writes its result to `reply`.
     ///
     /// # Safety
-    /// `lua` is that of [`new`](Runner::new), and runs no function yet. `function` is the place of
-    /// one in its registry.
+    /// `lua` must be the interpreter that was passed to [`new`](Runner::new), and must be idle.
+    /// `function` must be the registry index of a function.
     pub(crate) unsafe fn run(
         &self,
         lua: &Lua,
@@ -113,8 +114,8 @@ impl Runner {
         let outcome = Outcome::Returned;
         let mut run = Run { function, input, shared, reply, error, outcome };
         let pointer: *mut c_void = ptr::from_mut(&mut run).cast();
-        // SAFETY: as above. While no function runs, the stack has free slots, and nothing before
-        // the protected call allocates memory of Lua. `run` outlives the call.
+        // SAFETY: the caller guarantees that the interpreter is idle, so its stack has free slots.
+        // Nothing before the protected call allocates Lua memory, and `run` outlives the call.
         let status = unsafe {
             shared.memory.switch_to(self.state);
             ffi::lua_rawgeti(self.state, ffi::LUA_REGISTRYINDEX, self.enter.id().into());
@@ -131,7 +132,7 @@ impl Runner {
         }
     }
 
-    /// Removes the message of a failed call from the stack.
+    /// Pops the error message of a failed call from the Lua stack.
     fn pop_message(&self) -> String {
         // SAFETY: the message is on the stack until the end of the block. It is a string, so Lua
         // does not convert it.
@@ -150,10 +151,11 @@ impl Runner {
         }
     }
 
-    /// Removes the error from the registry.
+    /// Takes the last raised error out of the registry.
     fn take_error(&self, lua: &Lua) -> RunFailure {
         let error = lua.registry_value::<Value>(&self.error);
-        // SAFETY: the stack has free slots. Replacing a value of the registry allocates nothing.
+        // SAFETY: the stack has free slots, and overwriting an existing registry entry does not
+        // allocate.
         unsafe {
             ffi::lua_pushboolean(self.state, 1);
             ffi::lua_rawseti(self.state, ffi::LUA_REGISTRYINDEX, self.error.id().into());
@@ -165,18 +167,18 @@ impl Runner {
     }
 }
 
-/// Runs the function of a [`Run`], to which the argument points.
+/// Executes the [`Run`] that its only Lua argument points to.
 unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
-    /// Places on the stack.
+    /// Stack index of the error handler.
     const HANDLER_COPY: c_int = 2;
     const RESULT: c_int = 3;
-    // SAFETY: `Runner::run` calls this. No value of these functions needs to be dropped, so errors
-    // of Lua may leave them at any call.
+    // SAFETY: only `Runner::run` calls this, with a pointer to a live `Run`. No local needs
+    // dropping if a Lua error is raised.
     unsafe {
         let run = &mut *ffi::lua_touserdata(state, 1).cast::<Run<'_, '_>>();
         let (keys, args) = match run.input {
             Input::Globals(keys, args) => (Some(keys), Some(args)),
-            // Removes the globals of an earlier script.
+            // Clear any `KEYS` and `ARGV` left by an earlier script.
             Input::Tables(..) | Input::Nothing => (None, None),
         };
         set_global(state, KEYS, keys);
@@ -190,7 +192,8 @@ unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
             arguments = 2;
         }
         let status = ffi::lua_pcall(state, arguments, 1, HANDLER_COPY);
-        // An error may have left a coroutine.
+        // An error may have propagated out of a coroutine, so record that the main thread is
+        // running again.
         run.shared.memory.switch_to(state);
         if status != ffi::LUA_OK {
             ffi::lua_rawseti(state, ffi::LUA_REGISTRYINDEX, run.error.into());
@@ -209,12 +212,12 @@ unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
     }
 }
 
-/// Sets a global to a list, or removes it.
+/// Sets a global to a list of strings, or removes the global if `words` is `None`.
 ///
 /// # Safety
-/// As for [`enter`], whose upvalue `name` is a string.
+/// Must be called from [`enter`], and `name` must be the index of one of its string upvalues.
 unsafe fn set_global(state: *mut lua_State, name: c_int, words: Option<Args<'_>>) {
-    // SAFETY: as above.
+    // SAFETY: the caller is `enter`, so the `name` and `VISIBLE` upvalues exist.
     unsafe {
         ffi::lua_pushvalue(state, name);
         match words {
@@ -225,10 +228,13 @@ unsafe fn set_global(state: *mut lua_State, name: c_int, words: Option<Args<'_>>
     }
 }
 
+/// Pushes `words` as a Lua list of strings.
+///
 /// # Safety
-/// The stack has two free slots, and no value of the callers needs to be dropped.
+/// The stack must have two free slots, and no caller may hold a value that needs dropping.
 unsafe fn push_list(state: *mut lua_State, words: Args<'_>) {
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees two free stack slots, and that a Lua error would skip no
+    // destructor.
     unsafe {
         ffi::lua_createtable(state, words.len() as c_int, 0);
         for (word, index) in words.iter().zip(1..) {

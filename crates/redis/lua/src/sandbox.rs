@@ -1,4 +1,5 @@
-//! The globals of scripts. No script can change what another one sees.
+//! The read-only global environment of scripts, which keeps one script from changing what another
+//! sees.
 //!
 //! ```text
 //!  x = 1 ─▶ environment: always empty ─ write ─▶ "Attempt to modify a readonly table"
@@ -9,19 +10,25 @@
 //!                                   ▼ each library is behind such an empty table, too
 //! ```
 //!
-//! Lua 5.1 has no read-only tables, and `rawset` ignores metatables. So the empty tables are
-//! emptied again after a script that has used such a function on them.
+//! Lua 5.1 has no read-only tables, so scripts see empty proxy tables whose metatables forward
+//! reads and reject writes. Functions such as `rawset` bypass metatables, so the proxies are
+//! cleared after any script that has used such a function on them.
 
 use mlua::{Function, Lua, String as LuaString, Table, Value};
 
 use crate::native::{self, Failure, Returned};
 
-/// Replacements for functions of Lua: `pcall` returns the message of an error of `redis.call`, as
-/// before Redis 7; `xpcall` calls the handler after the error, not while a hook raises it, as hooks
-/// are off then; bytecode is not loaded; the garbage collector cannot be stopped.
+/// Lua source for the sandbox's replacements of built-in functions:
 ///
-/// While Lua reads a chunk, it does not keep the chunk's name, which it copies up to the first zero
-/// (CVE-2025-49844). So that copy must be an argument of `loadstring`.
+/// - `pcall` returns a `redis.call` error as a string, as it did before Redis 7.
+/// - `xpcall` calls its handler after the failed call has returned, because hooks are disabled
+///   while a hook is raising an error.
+/// - `load` and `loadstring` reject bytecode.
+/// - `collectgarbage` cannot stop the collector.
+///
+/// Lua copies a chunk's name up to the first NUL byte, but does not keep that copy alive while
+/// parsing (CVE-2025-49844). The name is therefore truncated beforehand, so that the argument of
+/// `loadstring` keeps it alive.
 const REPLACEMENTS: &str = r#"
 local pcall, loadstring, collectgarbage, type = pcall, loadstring, collectgarbage, type
 local byte, find, sub, concat = string.byte, string.find, string.sub, table.concat
@@ -80,23 +87,24 @@ return {
 }
 "#;
 
-/// The tables that scripts see.
+/// The global tables that scripts and functions see.
 pub(crate) struct Sandbox {
-    /// What the global names mean.
+    /// The table that holds the actual values of the globals.
     visible: Table,
-    /// The globals of functions, in place of those of scripts.
+    /// The global environment of library functions, which is separate from that of scripts.
     functions: Table,
     /// The metatable of `functions`.
     functions_meta: Table,
-    /// The globals while a library is loaded.
+    /// The globals that are available while a library is being loaded.
     loading: Table,
-    /// Tables that must be empty.
+    /// The read-only proxy tables, which must stay empty.
     fronts: Vec<Table>,
 }
 
 impl Sandbox {
-    /// Replaces the globals of the interpreter by those of scripts. `libraries` are further tables;
-    /// `loading` is the table `redis` while a library is loaded.
+    /// Replaces the interpreter's globals with the sandboxed environment. `libraries` lists
+    /// additional tables to expose, and `loading` is the `redis` table to use while a library is
+    /// being loaded.
     pub(crate) fn new(
         lua: &Lua,
         libraries: Vec<(&str, Table)>,
@@ -110,7 +118,8 @@ impl Sandbox {
         let missing = native::function(lua, |_, arguments| {
             let name = match arguments.get(2)? {
                 Value::String(name) => name.to_string_lossy(),
-                // Not its text: a script could determine that.
+                // Report only the key's type, because a script could control its conversion to a
+                // string.
                 other => native::type_name(&other).to_owned(),
             };
             Err(Failure::Message(format!(
@@ -148,7 +157,7 @@ impl Sandbox {
         loading.raw_set("redis", &redis)?;
         loading.set_metatable(Some(end))?;
         fronts.extend([environment.clone(), functions.clone(), redis]);
-        // Otherwise a script could change the methods of all strings.
+        // Hide the string metatable, or a script could change the methods of all strings.
         if let Some(strings) = lua.type_metatable::<LuaString>() {
             strings.raw_set("__metatable", false)?;
         }
@@ -156,35 +165,36 @@ impl Sandbox {
         Ok(Sandbox { visible, functions, functions_meta, loading, fronts })
     }
 
-    /// The globals of functions and their libraries.
+    /// Returns the global environment of function libraries.
     pub(crate) fn functions(&self) -> &Table {
         &self.functions
     }
 
-    /// The table of globals that scripts see. `KEYS` and `ARGV` are added to it.
+    /// Returns the table behind the scripts' globals, in which `KEYS` and `ARGV` are set.
     pub(crate) fn visible(&self) -> &Table {
         &self.visible
     }
 
-    /// Shows libraries only what they may use while they are loaded, or what functions may use.
+    /// Switches libraries between the restricted globals used during loading and the full globals
+    /// used when a function runs.
     pub(crate) fn set_loading(&self, is_loading: bool) -> mlua::Result<()> {
         let visible = if is_loading { &self.loading } else { &self.visible };
         self.functions_meta.raw_set("__index", visible)
     }
 
-    /// Removes what scripts have written with functions that ignore metatables.
+    /// Clears any fields that scripts wrote to the proxy tables by bypassing their metatables.
     pub(crate) fn clean(&self) -> mlua::Result<()> {
         self.fronts.iter().filter(|front| !front.is_empty()).try_for_each(clear)
     }
 }
 
-/// Removes all fields. `Table::clear` would leave the table on the stack of Lua, which is full after
-/// some thousand scripts.
+/// Removes all fields of `table`. `Table::clear` is avoided because it leaves the table on the Lua
+/// stack, which would overflow after a few thousand scripts.
 fn clear(table: &Table) -> mlua::Result<()> {
     table.pairs::<Value, Value>().try_for_each(|pair| table.raw_set(pair?.0, Value::Nil))
 }
 
-/// An empty table through which `table` can be read and not written, and its metatable.
+/// Creates an empty, read-only proxy for `table`, and returns the proxy and its metatable.
 fn front(lua: &Lua, table: &Table, read_only: &Function) -> mlua::Result<(Table, Table)> {
     let front = lua.create_table()?;
     let meta = lua.create_table()?;
@@ -195,7 +205,7 @@ fn front(lua: &Lua, table: &Table, read_only: &Function) -> mlua::Result<(Table,
     Ok((front, meta))
 }
 
-/// A function that returns one value, whatever its arguments.
+/// Creates a Lua function that ignores its arguments and always returns `value`.
 pub(crate) fn constant(lua: &Lua, value: Value) -> mlua::Result<Function> {
     native::function(lua, move |_, _| Ok(Returned::One(value.clone())))
 }

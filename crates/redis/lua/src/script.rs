@@ -1,4 +1,4 @@
-//! The text of a script, and what its first line says about it.
+//! The source code of a script, and the flags in its optional shebang line.
 //!
 //! ```text
 //!  #!lua flags=no-writes,allow-oom
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use aryavarth_resp::split_inline;
 use sha1::{Digest, Sha1};
 
-/// What a script or a function declares.
+/// The flags that a script or function declares, such as `no-writes`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags(u8);
 
@@ -33,7 +33,8 @@ impl Flags {
         self.0 & other.0 == other.0
     }
 
-    /// Whether a program with these flags may start while the data exceeds `maxmemory`.
+    /// Returns whether a script or function with these flags may start while the data exceeds
+    /// `maxmemory`.
     pub fn runs_above_limit(self) -> bool {
         self.contains(Flags::ALLOW_OOM) || self.contains(Flags::NO_WRITES)
     }
@@ -56,24 +57,27 @@ impl Flags {
 pub struct Script {
     sha: String,
     body: Arc<[u8]>,
-    /// `None` if the script has no such line. It may do what scripts could before Redis 7.
+    /// The declared flags, or `None` if there is no shebang line, in which case the rules from
+    /// before Redis 7 apply.
     flags: Option<Flags>,
 }
 
 impl Script {
+    /// Creates a script from its source code.
+    ///
     /// # Errors
-    /// What is wrong with the first line.
+    /// Fails if the script has an invalid shebang line.
     pub fn new(body: &[u8]) -> Result<Script, String> {
         let flags = shebang_flags(body)?;
         Ok(Script { sha: sha1_hex(body), body: body.into(), flags })
     }
 
-    /// Returns the flags that `body` declares, or `None` if it has no valid first line with flags.
+    /// Returns the flags that `body` declares, or `None` if it has no valid shebang line.
     pub fn flags_of(body: &[u8]) -> Option<Flags> {
         shebang_flags(body).ok().flatten()
     }
 
-    /// The SHA-1 hash of the text, as 40 hexadecimal digits.
+    /// Returns the SHA-1 hash of the source code, as 40 hexadecimal digits.
     pub fn sha(&self) -> &str {
         &self.sha
     }
@@ -86,8 +90,8 @@ impl Script {
         self.flags
     }
 
-    /// The part that is in Lua. It begins with the end of the first line, so that errors name the
-    /// right line.
+    /// Returns the Lua code without the shebang line. That line's newline is kept, so that errors
+    /// report the right line numbers.
     pub(crate) fn code(&self) -> &[u8] {
         match self.flags {
             Some(_) => after_first_line(&self.body),
@@ -102,13 +106,13 @@ pub fn sha1_hex(text: &[u8]) -> String {
     Sha1::digest(text).iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
 }
 
-/// From the end of the first line on.
+/// Returns the rest of `text`, starting at its first newline.
 pub(crate) fn after_first_line(text: &[u8]) -> &[u8] {
     &text[text.iter().position(|byte| *byte == b'\n').unwrap_or(text.len())..]
 }
 
-/// The words of the first line, which may be quoted and end in white space, such as that of Windows.
-/// `None` if there is only one line, or if a quote is not closed.
+/// Splits the first line into arguments, honoring quotes and ignoring trailing whitespace such as a
+/// Windows line ending. Returns `None` if the text has only one line or a quote is unterminated.
 pub(crate) fn first_line(text: &[u8]) -> Option<Vec<String>> {
     let rest = after_first_line(text);
     let mut words = Vec::new();

@@ -1,9 +1,10 @@
-//! The stack of a function of C, for `cjson` and `cmsgpack`. Through `mlua`, each of their values would
-//! take a protected call and several allocations.
+//! Direct access to the Lua stack for `cjson` and `cmsgpack`. Going through `mlua` would cost a
+//! protected call and several allocations per value.
 //!
 //! # Invariants
-//! - An error of Lua jumps over the frames that use a [`Stack`]. So they own no value that must be
-//!   dropped while they call it, and write their bytes to its [buffer](Stack::enter).
+//! - A Lua error jumps over the frames that use a [`Stack`] without running destructors. Those
+//!   frames must not own a value that needs dropping while they call it, and write their output to
+//!   the shared [buffer](Stack::enter) instead.
 
 #![expect(clippy::multiple_unsafe_ops_per_block, reason = "functions of C, line by line")]
 
@@ -20,30 +21,31 @@ use crate::memory;
 use crate::redis::{Exceeded, Shared};
 use crate::strings::{push_text, text_at};
 
-/// Slots that a level of nesting needs: a table, a key and a value, and the parts of an error.
+/// Number of stack slots needed per nesting level, for a table, a key, a value and the pieces of an
+/// error message.
 const SLOTS: c_int = 6;
 /// Maximum length of an error message, in bytes.
 const MAX_MESSAGE: usize = 200;
 
-/// A value that is no table.
+/// A serializable Lua value other than a table.
 #[derive(Clone, Copy)]
 pub(crate) enum Scalar<'v> {
     Nil,
-    /// `cjson.null`
+    /// The `cjson.null` sentinel.
     Null,
     Boolean(bool),
     Number(f64),
     Text(&'v [u8]),
 }
 
-/// A value that is on the stack during `'v`.
+/// A reference to a value that stays on the Lua stack for the lifetime `'v`.
 #[derive(Clone, Copy)]
 pub(crate) struct Slot<'v> {
     stack: Stack<'v>,
     index: c_int,
 }
 
-/// A slot with a table. Metatables are ignored.
+/// A stack slot that holds a table. All accesses through it bypass metatables.
 #[derive(Clone, Copy)]
 pub(crate) struct TableSlot<'v>(Slot<'v>);
 
@@ -53,27 +55,31 @@ pub(crate) struct Stack<'s> {
     pub shared: &'s Shared,
 }
 
-/// Adds functions that [enter](Stack::enter) their stack to a library.
+/// Adds C functions to a library table. The functions access Lua by [entering](Stack::enter) their
+/// stack.
 pub(crate) fn install(
     lua: &Lua,
     library: &Table,
     functions: &[(&str, lua_CFunction)],
 ) -> mlua::Result<()> {
     for (name, function) in functions {
-        // SAFETY: they need no upvalues, and check their arguments.
+        // SAFETY: these functions need no upvalues and validate their own arguments.
         library.raw_set(*name, unsafe { lua.create_c_function(*function)? })?;
     }
     Ok(())
 }
 
 impl<'s> Stack<'s> {
-    /// The stack, and an empty buffer. That is the one for replies, as no command runs meanwhile.
+    /// Returns the stack of the running function and an empty scratch buffer. The buffer is the one
+    /// used for command replies, which is free because no command can run during the call.
     ///
     /// # Safety
-    /// A script has called the function of C that runs in `state`. That function calls this once, and
-    /// keeps the invariant of this module. It [reserves](Stack::reserve) slots for further results.
+    /// `state` must be running a C function called by a script. That function must call `enter`
+    /// only once, uphold this module's invariant, and [reserve](Stack::reserve) slots for any
+    /// additional results.
     pub unsafe fn enter(state: *mut lua_State) -> (Stack<'s>, &'s mut Vec<u8>) {
-        // SAFETY: as above. An error of Lua would not drop a guard of the cell.
+        // SAFETY: the caller enters only once, so this is the only reference to the buffer. The
+        // `RefCell` is bypassed because a Lua error would leak its guard.
         unsafe {
             let shared = memory::shared(state);
             let buffer = &mut *shared.reply.as_ptr();
@@ -82,20 +88,24 @@ impl<'s> Stack<'s> {
         }
     }
 
-    /// The arguments, while nothing is pushed.
+    /// Iterates over the function's arguments. Must be called before anything is pushed.
     pub fn arguments(self) -> impl Iterator<Item = Slot<'s>> {
         (1..=self.top().index).map(move |index| Slot { stack: self, index })
     }
 
-    /// The first argument, which must be a string or a number.
+    /// Returns the first argument as a string. Raises a Lua error unless it is a string or a
+    /// number.
     pub fn text_argument(self) -> &'s [u8] {
-        // SAFETY: as promised to `enter`. The same holds below. Arguments are never removed.
+        // SAFETY: the contract of `Stack::enter` guarantees a valid state, and arguments are never
+        // popped, so the string stays alive.
         unsafe { text_at(self.state, 1) }
     }
 
-    /// Argument `index`, from 1. Without a default, it is required.
+    /// Returns the numeric argument at the 1-based `index`. The argument is required unless a
+    /// `default` is given.
     pub fn number_argument(self, index: c_int, default: Option<f64>) -> f64 {
-        // SAFETY: as in `text_argument`.
+        // SAFETY: the contract of `Stack::enter` guarantees a valid state, and that a Lua error
+        // would skip no destructor.
         unsafe {
             match default {
                 Some(default) => ffi::luaL_optnumber(self.state, index, default),
@@ -104,13 +114,14 @@ impl<'s> Stack<'s> {
         }
     }
 
-    /// Raises an error with the position in the script.
+    /// Raises a Lua error prefixed with the current position in the script.
     #[cold]
     pub fn fail(self, message: impl Display + Copy) -> ! {
         let mut text = Cursor::new([0; MAX_MESSAGE]);
-        // A longer message is cut.
+        // A message that does not fit in the buffer is truncated.
         let _ = write!(text, "{message}");
-        // SAFETY: as in `text_argument`.
+        // SAFETY: the contract of `Stack::enter` guarantees a valid state, and that a Lua error
+        // would skip no destructor.
         unsafe {
             ffi::luaL_where(self.state, 1);
             push_text(self.state, &text.get_ref()[..text.position() as usize]);
@@ -119,31 +130,35 @@ impl<'s> Stack<'s> {
         }
     }
 
-    /// As [`Shared::extend`], but raises the error.
+    /// Like [`Shared::extend`], but raises a Lua error if a limit is exceeded.
     pub fn count(self, written: usize, more: usize) {
         if let Err(Exceeded(why)) = self.shared.extend(written, more) {
             self.fail(why);
         }
     }
 
-    /// Counts a value that a decoder creates. No instruction runs meanwhile, and so no other check.
+    /// Charges for one decoded value and collects garbage if necessary. Decoders must call this
+    /// because the instruction hook does not fire while they run.
     pub fn count_decoded(self) {
         let memory = &self.shared.memory;
         if memory.is_collection_due() {
-            // SAFETY: as in `text_argument`. All values in use are on the stack.
+            // SAFETY: the state is valid, and every value in use is on the Lua stack, so the
+            // collector cannot free it.
             memory.collecting(|| unsafe { ffi::lua_gc(self.state, ffi::LUA_GCCOLLECT, 0) });
         }
         self.count(0, 0);
     }
 
-    /// Makes room for a result, or for a level of nesting.
+    /// Reserves enough stack slots for another result or another level of nesting.
     pub fn reserve(self) {
-        // SAFETY: as in `text_argument`.
+        // SAFETY: the contract of `Stack::enter` guarantees a valid state, and that a Lua error
+        // would skip no destructor.
         unsafe { ffi::luaL_checkstack(self.state, SLOTS, c"too many results".as_ptr()) }
     }
 
     pub fn push(self, value: Scalar<'_>) {
-        // SAFETY: as in `text_argument`.
+        // SAFETY: the contract of `Stack::enter` guarantees a valid state, and that a Lua error
+        // would skip no destructor.
         unsafe {
             match value {
                 Scalar::Nil => ffi::lua_pushnil(self.state),
@@ -158,19 +173,21 @@ impl<'s> Stack<'s> {
     /// Pushes an empty table, and lets `fill` set its fields.
     pub fn push_table(self, fill: impl FnOnce(TableSlot<'_>)) {
         self.reserve();
-        // SAFETY: as in `text_argument`. The table gets no capacity, as in Redis: that would change
-        // the order of its fields, and its length if it has gaps.
+        // SAFETY: the state is valid, and a slot has just been reserved. As in Redis, the table is
+        // not presized, because that would change its iteration order, and its length if it has
+        // holes.
         unsafe { ffi::lua_createtable(self.state, 0, 0) };
         fill(TableSlot(self.top()));
     }
 
-    /// Moves the last of so many results before the others.
+    /// Moves the top value below the other results, so that it becomes the first of `results`
+    /// values.
     pub fn move_to_front(self, results: c_int) {
-        // SAFETY: as in `text_argument`.
+        // SAFETY: the contract of `Stack::enter` guarantees a valid state.
         unsafe { ffi::lua_insert(self.state, -results) }
     }
 
-    /// Whether the last value can be the key of a table.
+    /// Returns whether the top value is a valid table key, that is, neither nil nor NaN.
     pub fn has_key_on_top(self) -> bool {
         match self.top().scalar() {
             Some(Scalar::Nil) => false,
@@ -180,7 +197,7 @@ impl<'s> Stack<'s> {
     }
 
     fn top(self) -> Slot<'s> {
-        // SAFETY: as in `text_argument`.
+        // SAFETY: the contract of `Stack::enter` guarantees a valid state.
         Slot { stack: self, index: unsafe { ffi::lua_gettop(self.state) } }
     }
 }
@@ -205,7 +222,7 @@ impl<'v> Slot<'v> {
     }
 
     pub fn table(self) -> Option<TableSlot<'v>> {
-        // SAFETY: as in `scalar`.
+        // SAFETY: a `Slot` always refers to a value on the stack.
         let is_table = unsafe { ffi::lua_type(self.stack.state, self.index) } == ffi::LUA_TTABLE;
         is_table.then(|| {
             self.stack.reserve();
@@ -213,7 +230,7 @@ impl<'v> Slot<'v> {
         })
     }
 
-    /// The number, if it can be a key of an array.
+    /// Returns the value if it is a positive integer, and therefore a valid array index.
     pub fn position(self) -> Option<f64> {
         match self.scalar()? {
             Scalar::Number(key) if key > 0.0 && key.trunc() == key => Some(key),
@@ -222,25 +239,28 @@ impl<'v> Slot<'v> {
     }
 
     pub fn type_name(self) -> &'static str {
-        // SAFETY: as in `scalar`. The names are constants of Lua.
+        // SAFETY: a `Slot` always refers to a value on the stack, and Lua's type names are static
+        // strings.
         let name = unsafe { CStr::from_ptr(ffi::luaL_typename(self.stack.state, self.index)) };
         name.to_str().unwrap_or_default()
     }
 }
 
 impl TableSlot<'_> {
-    /// Sets a field to the key and the value that were pushed, and removes them.
+    /// Pops a key and a value from the stack and stores them in this table.
     pub fn set_pushed(self) {
         let Slot { stack, index } = self.0;
         assert_eq!(stack.top().index, index + 2);
-        // SAFETY: as promised to `Stack::enter`. The table, the key and the value are on the stack.
+        // SAFETY: the contract of `Stack::enter` holds, and the table, key and value are on the
+        // stack.
         unsafe { ffi::lua_rawset(stack.state, index) }
     }
 
     pub fn with_element(self, position: usize, visit: impl FnOnce(Slot<'_>)) {
         let Slot { stack, index } = self.0;
         stack.push(Scalar::Number(position as f64));
-        // SAFETY: as promised to `Stack::enter`. The table is on the stack, which has free slots.
+        // SAFETY: the contract of `Stack::enter` holds, and the table is on the stack, which has
+        // free slots.
         unsafe {
             ffi::lua_rawget(stack.state, index);
             visit(stack.top());
@@ -248,12 +268,13 @@ impl TableSlot<'_> {
         }
     }
 
-    /// Visits the keys with their values, until `visit` breaks.
+    /// Calls `visit` with each key and value in the table, until it returns `Break`.
     pub fn for_each(self, mut visit: impl FnMut(Slot<'_>, Slot<'_>) -> ControlFlow<()>) {
         let Slot { stack, index } = self.0;
         stack.push(Scalar::Nil);
         let key = stack.top();
-        // SAFETY: as in `with_element`.
+        // SAFETY: the contract of `Stack::enter` holds, and the table is on the stack, which has
+        // free slots.
         unsafe {
             while ffi::lua_next(stack.state, index) != 0 && visit(key, stack.top()).is_continue() {
                 ffi::lua_settop(stack.state, key.index);

@@ -1,4 +1,5 @@
-//! `string.find`, `match`, `gmatch` and `gsub`, with the patterns of [`patterns`](crate::patterns).
+//! Implements `string.find`, `match`, `gmatch` and `gsub` using the interruptible matcher in
+//! [`patterns`](crate::patterns).
 
 #![expect(clippy::multiple_unsafe_ops_per_block, reason = "functions of C, line by line")]
 
@@ -11,18 +12,20 @@ use mlua::ffi::{self, lua_State};
 use crate::guards::{self, SHARED, raise, shared};
 use crate::patterns::{Capture, Length, Matcher};
 
-/// Characters without which a pattern is plain text.
+/// The special characters of Lua patterns. A pattern that contains none of them is searched for as
+/// plain text.
 const SPECIALS: &[u8] = b"^$*+?.([%-";
-/// Stack usage at which `gsub` is refused, in bytes. Lua allows 200 nested calls, and their buffers
-/// would fill the 2 MiB of an ordinary thread.
+/// Native stack usage, in bytes, above which `gsub` fails. Lua allows 200 nested calls, whose
+/// buffers would overflow the 2 MiB stack of an ordinary thread.
 const MAX_STACK: usize = 1 << 20;
 
-/// An argument or an upvalue that is a string. A number becomes one.
+/// Returns the string at a stack or upvalue index. A number is converted to a string in place.
 ///
 /// # Safety
-/// A function of C runs in `state`. The value stays where it is as long as the result is used.
+/// `state` must be running a C function, and the value must stay at `index` for as long as the
+/// result is used.
 pub(crate) unsafe fn text_at<'t>(state: *mut lua_State, index: c_int) -> &'t [u8] {
-    // SAFETY: as above. Lua does not move strings.
+    // SAFETY: the caller keeps the value alive, and Lua never moves strings.
     unsafe {
         let mut length = 0;
         let start = ffi::luaL_checklstring(state, index, &mut length);
@@ -30,34 +33,37 @@ pub(crate) unsafe fn text_at<'t>(state: *mut lua_State, index: c_int) -> &'t [u8
     }
 }
 
-/// The part of a pattern that counts for Lua 5.1: it ends at the first zero.
+/// Truncates a pattern at its first NUL byte, as Lua 5.1 does.
 fn before_zero(pattern: &[u8]) -> &[u8] {
     &pattern[..memchr::memchr(0, pattern).unwrap_or(pattern.len())]
 }
 
-/// The pattern without `^` at its beginning, and whether that was there.
+/// Strips a leading `^` from a pattern, and also returns whether there was one.
 fn unanchored(pattern: &[u8]) -> (&[u8], bool) {
     let pattern = before_zero(pattern);
     pattern.strip_prefix(b"^").map_or((pattern, false), |rest| (rest, true))
 }
 
 pub(crate) unsafe extern "C-unwind" fn find(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this with the upvalues of `guards::in_front_of`. The same holds below. No value
-    // of these functions needs to be dropped, so errors of Lua may leave them at any call.
+    // SAFETY: Lua calls this with the upvalues set by `guards::in_front_of`, and no local needs
+    // dropping if a Lua error is raised.
     unsafe { search(state, true) }
 }
 
 pub(crate) unsafe extern "C-unwind" fn match_once(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `find`.
+    // SAFETY: Lua calls this with the upvalues set by `guards::in_front_of`, and no local needs
+    // dropping if a Lua error is raised.
     unsafe { search(state, false) }
 }
 
-/// `string.find(text, pattern, start, is_plain)`, `string.match(text, pattern, start)`
+/// Implements `string.find(text, pattern, start, is_plain)` if `returns_place` is set, and
+/// `string.match(text, pattern, start)` otherwise.
 ///
 /// # Safety
-/// As for [`find`].
+/// The requirements of [`find`] apply.
 unsafe fn search(state: *mut lua_State, returns_place: bool) -> c_int {
-    // SAFETY: as in `find`.
+    // SAFETY: the caller has the upvalues set by `guards::in_front_of`, and no local needs dropping
+    // if a Lua error is raised.
     unsafe {
         let text = text_at(state, 1);
         let pattern = text_at(state, 2);
@@ -95,13 +101,14 @@ unsafe fn search(state: *mut lua_State, returns_place: bool) -> c_int {
 
 /// `string.gmatch(text, pattern)`
 pub(crate) unsafe extern "C-unwind" fn match_all(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `find`.
+    // SAFETY: Lua calls this with the upvalues set by `guards::in_front_of`, and no local needs
+    // dropping if a Lua error is raised.
     unsafe {
-        // Numbers become strings here.
+        // Validate both arguments, which also converts numbers to strings in place.
         text_at(state, 1);
         text_at(state, 2);
         ffi::lua_settop(state, 2);
-        // The same place as in other functions.
+        // Make the shared state the iterator's second upvalue, where `SHARED` expects it.
         ffi::lua_pushvalue(state, SHARED);
         ffi::lua_insert(state, 2);
         ffi::lua_pushnumber(state, 0.0);
@@ -110,10 +117,12 @@ pub(crate) unsafe extern "C-unwind" fn match_all(state: *mut lua_State) -> c_int
     }
 }
 
-/// The iterator of `gmatch`. Its upvalues: the text, the shared state, the pattern, the position.
+/// The iterator returned by `gmatch`. Its upvalues are the text, the shared state, the pattern and
+/// the current position.
 unsafe extern "C-unwind" fn next_match(state: *mut lua_State) -> c_int {
     const POSITION: c_int = ffi::lua_upvalueindex(4);
-    // SAFETY: as in `find`, with the upvalues of `match_all`.
+    // SAFETY: Lua calls this with the upvalues set by `match_all`, and no local needs dropping if a
+    // Lua error is raised.
     unsafe {
         let text = text_at(state, ffi::lua_upvalueindex(1));
         let pattern = before_zero(text_at(state, ffi::lua_upvalueindex(3)));
@@ -121,7 +130,8 @@ unsafe extern "C-unwind" fn next_match(state: *mut lua_State) -> c_int {
         let mut matcher = Matcher::new(text, pattern, shared(state, SHARED));
         match matcher.find(position, false) {
             Ok(Some((start, end))) => {
-                // After an empty match, it goes on with the next character.
+                // After an empty match, advance by one character so that the iterator makes
+                // progress.
                 push_number(state, end + usize::from(start == end));
                 ffi::lua_replace(state, POSITION);
                 push_match(state, text, matcher.captures(), (start, end))
@@ -134,8 +144,8 @@ unsafe extern "C-unwind" fn next_match(state: *mut lua_State) -> c_int {
 
 /// `string.gsub(text, pattern, replacement, most)`
 pub(crate) unsafe extern "C-unwind" fn replace(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `find`. The buffer of Lua is initialised before it is used, and has no
-    // destructor.
+    // SAFETY: Lua calls this with the upvalues set by `guards::in_front_of`, and no local needs
+    // dropping. The `luaL_Buffer` is initialized before use and has no destructor.
     unsafe {
         let text = text_at(state, 1);
         let pattern = text_at(state, 2);
@@ -184,10 +194,11 @@ pub(crate) unsafe extern "C-unwind" fn replace(state: *mut lua_State) -> c_int {
     }
 }
 
-/// Appends what replaces the match at `place`.
+/// Appends the replacement for the match that spans the offsets in `place`.
 ///
 /// # Safety
-/// As for [`find`]. The replacement is argument 3, and `kind` is its type.
+/// The requirements of [`find`] apply. The replacement must be argument 3, and `kind` must be its
+/// type.
 unsafe fn add_replacement(
     state: *mut lua_State,
     buffer: *mut ffi::luaL_Buffer,
@@ -196,7 +207,8 @@ unsafe fn add_replacement(
     captures: &[Capture],
     place: (usize, usize),
 ) {
-    // SAFETY: as above. The values on the stack are those that the buffer expects.
+    // SAFETY: the caller guarantees that argument 3 has type `kind`, and the stack is kept
+    // balanced, as `luaL_Buffer` requires.
     unsafe {
         match kind {
             ffi::LUA_TFUNCTION => {
@@ -206,7 +218,7 @@ unsafe fn add_replacement(
                 ffi::lua_call(state, count, 1);
             }
             ffi::LUA_TTABLE => {
-                // Its `__index` may be a function of C.
+                // Charge for a call, because the table's `__index` metamethod may be a C function.
                 guards::count_call(state);
                 push_capture(state, text, captures, 0, place);
                 ffi::lua_gettable(state, 3);
@@ -224,10 +236,11 @@ unsafe fn add_replacement(
     }
 }
 
-/// Appends the replacement text, in which `%1` is the first capture and `%0` the whole match.
+/// Appends the replacement string, expanding `%1` to `%9` to the captures and `%0` to the whole
+/// match.
 ///
 /// # Safety
-/// As for [`add_replacement`].
+/// The requirements of [`add_replacement`] apply.
 unsafe fn add_text(
     state: *mut lua_State,
     buffer: *mut ffi::luaL_Buffer,
@@ -235,10 +248,12 @@ unsafe fn add_text(
     captures: &[Capture],
     place: (usize, usize),
 ) {
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees that argument 3 is the replacement and that `buffer` is
+    // initialized.
     unsafe {
         let mut rest = text_at(state, 3);
-        // Empty captures take time, but no memory.
+        // Charge for the replacement string, because expanding empty captures takes time without
+        // ever reaching the memory limit.
         guards::count(state, SHARED, rest.len());
         while let Some(escape) = memchr::memchr(b'%', rest) {
             append(buffer, &rest[..escape]);
@@ -256,33 +271,42 @@ unsafe fn add_text(
     }
 }
 
+/// Appends `text` to a Lua string buffer.
+///
 /// # Safety
-/// The buffer is initialised, and no value of the callers needs to be dropped.
+/// The buffer must be initialized, and no caller may hold a value that needs dropping.
 unsafe fn append(buffer: *mut ffi::luaL_Buffer, text: &[u8]) {
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees that `buffer` is initialized, and that a Lua error would skip
+    // no destructor.
     unsafe { ffi::luaL_addlstring(buffer, text.as_ptr().cast(), text.len()) }
 }
 
+/// Pushes `number` onto the Lua stack.
+///
 /// # Safety
-/// The stack has a free slot.
+/// The stack must have a free slot.
 unsafe fn push_number(state: *mut lua_State, number: usize) {
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees that the Lua stack has a free slot.
     unsafe { ffi::lua_pushnumber(state, number as f64) }
 }
 
+/// Pushes a copy of `text` as a Lua string.
+///
 /// # Safety
-/// The stack has a free slot, and no value of the callers needs to be dropped.
+/// The stack must have a free slot, and no caller may hold a value that needs dropping.
 pub(crate) unsafe fn push_text(state: *mut lua_State, text: &[u8]) {
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees a free stack slot, and that a Lua error would skip no
+    // destructor.
     unsafe {
         ffi::lua_pushlstring(state, text.as_ptr().cast(), text.len());
     }
 }
 
-/// Pushes all captures, or the whole match if there are none. Returns how many values these are.
+/// Pushes all captures, or the whole match if there are none, and returns the number of values
+/// pushed.
 ///
 /// # Safety
-/// As for [`find`].
+/// The requirements of [`find`] apply.
 unsafe fn push_match(
     state: *mut lua_State,
     text: &[u8],
@@ -290,10 +314,12 @@ unsafe fn push_match(
     place: (usize, usize),
 ) -> c_int {
     if !captures.is_empty() {
-        // SAFETY: as above.
+        // SAFETY: the caller guarantees that `state` is running a C function, and that a Lua error
+        // would skip no destructor.
         return unsafe { push_captures(state, text, captures) };
     }
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees that `state` is running a C function, and that a Lua error
+    // would skip no destructor.
     unsafe {
         ffi::luaL_checkstack(state, 1, c"too many captures".as_ptr());
         push_text(state, &text[place.0..place.1]);
@@ -301,11 +327,14 @@ unsafe fn push_match(
     1
 }
 
+/// Pushes all captures and returns how many there are.
+///
 /// # Safety
-/// As for [`find`].
+/// The requirements of [`find`] apply.
 unsafe fn push_captures(state: *mut lua_State, text: &[u8], captures: &[Capture]) -> c_int {
     let count = captures.len() as c_int;
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees that `state` is running a C function, and that a Lua error
+    // would skip no destructor.
     unsafe {
         ffi::luaL_checkstack(state, count, c"too many captures".as_ptr());
         for number in 0..captures.len() {
@@ -315,10 +344,11 @@ unsafe fn push_captures(state: *mut lua_State, text: &[u8], captures: &[Capture]
     count
 }
 
-/// Pushes a capture. The first one is the whole match if there are none.
+/// Pushes the capture with the zero-based index `number`. If the pattern has no captures, index 0
+/// refers to the whole match.
 ///
 /// # Safety
-/// As for [`find`]. The stack has a free slot.
+/// The requirements of [`find`] apply, and the stack must have a free slot.
 unsafe fn push_capture(
     state: *mut lua_State,
     text: &[u8],
@@ -327,20 +357,23 @@ unsafe fn push_capture(
     place: (usize, usize),
 ) {
     let why: &CStr = match captures.get(number) {
-        // SAFETY: as above.
+        // SAFETY: the caller guarantees a free stack slot, and that a Lua error would skip no
+        // destructor.
         None if number == 0 => return unsafe { push_text(state, &text[place.0..place.1]) },
         None => c"invalid capture index",
         Some(Capture { length: Length::Open, .. }) => c"unfinished capture",
         Some(Capture { start, length: Length::Position }) => {
-            // SAFETY: as above.
+            // SAFETY: the caller guarantees that the Lua stack has a free slot.
             return unsafe { push_number(state, start + 1) };
         }
         Some(Capture { start, length: Length::Bytes(length) }) => {
-            // SAFETY: as above.
+            // SAFETY: the caller guarantees a free stack slot, and that a Lua error would skip no
+            // destructor.
             return unsafe { push_text(state, &text[*start..start + length]) };
         }
     };
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees that `state` is running a C function, and that a Lua error
+    // would skip no destructor.
     unsafe {
         raise(state, why);
     }

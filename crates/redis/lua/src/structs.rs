@@ -1,15 +1,16 @@
-//! The library `struct`: numbers and strings as the bytes of a structure of C.
+//! The `struct` library, which packs numbers and strings into the binary layout of a C struct and
+//! unpacks them again.
 //!
 //! | format | meaning |
 //! |---|---|
-//! | `>` `<` | big or little endian; little at first |
-//! | `!n` | alignment to at most `n` bytes; 1 at first |
-//! | `b` `h` `i` `l` | signed integer of 1, 2, 4, 8 bytes; in upper case unsigned; `in` has `n` bytes |
-//! | `T` | size: 8 bytes, unsigned |
-//! | `f` `d` | floating-point number of 4, 8 bytes |
-//! | `s` | string that ends with a zero |
-//! | `cn` | string of `n` bytes; `c0`: the whole string, or as many bytes as the last number says |
-//! | `x` | a zero |
+//! | `>` `<` | big-endian or little-endian (the default) |
+//! | `!n` | align to at most `n` bytes; initially 1 |
+//! | `b` `h` `i` `l` | signed integer of 1, 2, 4 or 8 bytes, unsigned if uppercase; `in` has `n` bytes |
+//! | `T` | `size_t`, an unsigned 8-byte integer |
+//! | `f` `d` | floating-point number of 4 or 8 bytes |
+//! | `s` | NUL-terminated string |
+//! | `cn` | string of `n` bytes; `c0` packs the whole string, and unpacks as many bytes as the preceding number specifies |
+//! | `x` | a zero padding byte |
 
 use std::rc::Rc;
 
@@ -31,15 +32,15 @@ pub(crate) fn library(lua: &Lua, shared: &Rc<Shared>) -> mlua::Result<Table> {
     Ok(library)
 }
 
-/// One element of a format.
+/// One field described by a format string.
 struct Item {
     kind: u8,
     size: usize,
-    /// Number of zeros before it.
+    /// Number of zero bytes inserted before the field to align it.
     padding: usize,
 }
 
-/// Reads a format.
+/// A parser for `struct` format strings.
 struct Format<'f> {
     rest: &'f [u8],
     function: &'static str,
@@ -52,7 +53,7 @@ impl<'f> Format<'f> {
         Format { rest: text, function, is_big: false, alignment: 1 }
     }
 
-    /// The number that follows, or `default`.
+    /// Parses a decimal number, or returns `default` if no digits follow.
     fn number(&mut self, default: usize) -> Result<usize, Failure> {
         let count = self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let (digits, rest) = self.rest.split_at(count);
@@ -65,7 +66,8 @@ impl<'f> Format<'f> {
         number.ok_or_else(|| Failure::Message("integral size overflow".to_owned()))
     }
 
-    /// The next element, which begins at `position`. `None` at the end.
+    /// Parses the next field and computes its padding for the data offset `position`. Returns
+    /// `None` at the end of the format.
     fn next(&mut self, position: usize) -> Result<Option<Item>, Failure> {
         while let Some((&kind, rest)) = self.rest.split_first() {
             self.rest = rest;

@@ -1,4 +1,4 @@
-//! Scripts against what Redis 7 returns for them.
+//! Checks that scripts return the same results as in Redis 7.
 
 #![allow(clippy::disallowed_methods, reason = "tests measure the real time")]
 
@@ -13,10 +13,11 @@ use aryavarth_resp::{OwnedRequest, Protocol, Reply};
 
 use crate::{Host, Interpreter, Library, LogLevel, Random, RunError, Script, Verdict};
 
-/// Echoes `ECHO`, fails `FAIL`, and stops scripts after some checks.
+/// A fake host with canned commands, such as `echo` and `fail`, that stops a script after a fixed
+/// number of checks.
 struct Echo {
     checks: u32,
-    /// When scripts are stopped in any case.
+    /// Deadline after which scripts are stopped, regardless of the remaining checks.
     until: Option<Instant>,
     longest_block: usize,
     random: Random,
@@ -118,7 +119,7 @@ fn run(interpreter: &mut Interpreter, body: &str, protocol: Protocol) -> String 
     let words = words.args().split_at(1);
     match interpreter.eval(&script, words, &mut Echo::new(100), &mut reply) {
         Ok(()) => String::from_utf8_lossy(&out).replace("\r\n", " ").trim_end().to_owned(),
-        // Without the name of the script, which is its hash.
+        // Strip the script's hash from the message.
         Err(RunError::Raised { text, .. } | RunError::OutOfMemory(text)) => {
             text.replace(&format!(" script: {}", script.sha()), "")
         }
@@ -182,7 +183,7 @@ fn strings_and_numbers_are_arguments() {
         ("return redis.pcall().err:sub(1, 18)", "$18 ERR Please specify"),
         ("return redis.acl_check_cmd('get', 1)", ":1"),
         ("redis.acl_check_cmd('get', {})", raised),
-        // What a command leaves in the reused memory is not in the next one.
+        // Arguments left in the reused buffer must not leak into the next command.
         ("redis.call('words', 'long', 'words') return redis.call('words', 'a')", "*1 $1 a"),
     ]);
 }
@@ -224,11 +225,13 @@ fn tables_are_written_up_to_a_depth() {
     ]);
 }
 
-/// The collector removes elements of a weak table while the table is written.
+/// A reply must match its declared length, even if the garbage collector removes entries from a
+/// weak table while the table is being serialized.
 #[test]
 fn a_reply_has_as_many_elements_as_announced() {
-    // The long string makes the collector work at each string that is read for the reply. It needs
-    // some hundred steps for `live` before it removes anything.
+    // Allocating the long string makes the collector take a step for each string read during
+    // serialization. Marking `live` takes a few hundred steps, which delays the removal of the weak
+    // entries.
     let body = "local s, live, weak = ('x'):rep(1000000), {}, setmetatable({}, {__mode = 'k'}) \
                 for i = 1, 5000 do live[i] = {} end \
                 collectgarbage() \
@@ -355,7 +358,7 @@ fn a_script_without_end_is_stopped_whatever_it_catches() {
             "local function f() while true do coroutine.resume(coroutine.create(f)) end end f()",
             "stopped",
         ),
-        // Each coroutine ends before its instructions are checked.
+        // Each coroutine finishes before its instruction hook fires.
         (
             "local function f(depth) \
                  for i = 1, 30 do if depth > 0 then coroutine.wrap(f)(depth - 1) end end \
@@ -413,7 +416,7 @@ fn what_a_script_returns_is_limited() {
     ]);
 }
 
-/// The results are those of the original interpreter.
+/// The expected results come from the reference Lua interpreter.
 #[test]
 fn patterns_are_those_of_lua() {
     let cases = [
@@ -505,7 +508,7 @@ fn patterns_are_those_of_lua() {
     }
 }
 
-/// The number of elements overflowed (CVE-2025-46817).
+/// Regression test for CVE-2025-46817, in which the element count of `unpack` overflowed.
 #[test]
 fn unpack_has_a_limit() {
     let refused = "ERR user_script:1: too many results to unpack, on @user_script:1.";
@@ -520,8 +523,8 @@ fn unpack_has_a_limit() {
     ]);
 }
 
-/// The parser uses the name of a chunk after it was freed (CVE-2025-49844), unless somebody else has
-/// the same string.
+/// Regression test for CVE-2025-49844, in which the parser uses a chunk's name after it has been
+/// freed, unless something else references that string.
 #[test]
 fn names_of_chunks_stay_while_lua_reads_them() {
     check(&[(
@@ -543,7 +546,7 @@ fn memory_is_limited() {
     let error = run(&mut interpreter, body, Protocol::Two);
     assert!(error.contains("not enough memory"), "{error}");
     assert_eq!(run(&mut interpreter, "return 1", Protocol::Two), ":1");
-    // While a reply is converted. Memory for later commands is not lost.
+    // Run out of memory while converting a reply, and check that later commands still work.
     let body = "local t = {} while true do t[#t + 1] = redis.call('many', 10000) end";
     let error = run(&mut interpreter, body, Protocol::Two);
     assert!(error.contains("memory"), "{error}");
@@ -552,7 +555,7 @@ fn memory_is_limited() {
                 local ok = pcall(fill) t = nil collectgarbage() \
                 return {ok, redis.call('echo', 'x')}";
     assert_eq!(run(&mut interpreter, body, Protocol::Two), "*2 $-1 $1 x");
-    // More arguments than Rust may refer to at once.
+    // Pass more arguments than `mlua` can hold references to at one time.
     let many = "return redis.call('count', unpack(ARGV, 1, 7900))";
     assert_eq!(
         run(&mut interpreter, many, Protocol::Two),
@@ -625,7 +628,7 @@ fn json() {
     check(&[(nested, expected.as_str())]);
 }
 
-/// Shows what an expression returns as hexadecimal digits.
+/// Evaluates a Lua expression and returns the resulting string in hexadecimal.
 fn hex(expression: &str) -> String {
     let body = format!(
         "return ({expression}):gsub('.', function(c) return string.format('%02x', c:byte()) end)"

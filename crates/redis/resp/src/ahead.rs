@@ -1,18 +1,17 @@
-//! Parses several requests of a pipeline in advance, so that the data for all of them can be
-//! fetched together.
+//! Parses several pipelined requests in advance, so that their data can be prefetched together.
 //!
 //! # Invariants
-//! - While requests are stored here, the decoder's position is after the last of them.
+//! - While the lookahead holds requests, the decoder is positioned after the last of them.
 
 use super::args::{Args, OwnedRequest, Range};
 use super::request::{Decoded, Decoder, Limits, ProtocolError};
 
-/// The complete requests at the beginning of a buffer.
+/// The complete requests at the start of a receive buffer, parsed ahead of their execution.
 #[derive(Default)]
 pub struct Ahead {
     ranges: Vec<Range>,
     requests: Vec<Request>,
-    /// The words of inline requests. They are copied, as they may contain escapes.
+    /// The arguments of inline requests, which are copied because they may need unescaping.
     lines: Vec<OwnedRequest>,
 }
 
@@ -26,8 +25,8 @@ struct Request {
 }
 
 impl Ahead {
-    /// Parses up to `most` requests at the beginning of `bytes`. If an invalid request follows, the
-    /// requests before it are available despite the error.
+    /// Parses up to `most` requests from the start of `bytes`. If one is invalid, an error is
+    /// returned, but the requests before it remain available.
     pub fn fill(
         &mut self,
         decoder: &mut Decoder,
@@ -63,13 +62,14 @@ impl Ahead {
         self.requests.is_empty()
     }
 
-    /// Length of request `number` in bytes.
+    /// Returns the encoded length in bytes of the request at index `number`.
     #[inline]
     pub fn length(&self, number: usize) -> usize {
         self.requests[number].length
     }
 
-    /// The words of request `number`. `bytes` must be the same as in [`fill`](Ahead::fill).
+    /// Returns the arguments of the request at index `number`. `bytes` must be the buffer that was
+    /// passed to [`fill`](Ahead::fill).
     #[inline(always)]
     pub fn args<'a>(&'a self, number: usize, bytes: &'a [u8]) -> Args<'a> {
         let request = &self.requests[number];

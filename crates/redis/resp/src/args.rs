@@ -1,12 +1,13 @@
-//! The words of a request: the name of the command and its arguments.
+//! Borrowed and owned argument lists of a request. The first argument is the command name.
 
-/// Memory that [`OwnedRequest::clear`] keeps: number of words, and bytes.
+/// The capacity that [`OwnedRequest::clear`] retains, as a number of arguments and a number of
+/// bytes.
 const KEPT: (usize, usize) = (1024, 1 << 20);
 
-/// The position of a word: its start and its length, in bytes.
+/// The byte offset and length of an argument within its buffer.
 pub(super) type Range = (u32, u32);
 
-/// The words of a request, borrowed from the received bytes.
+/// A request's command name and arguments, borrowed from the receive buffer.
 #[derive(Clone, Copy)]
 pub struct Args<'a> {
     bytes: &'a [u8],
@@ -22,7 +23,7 @@ impl<'a> Args<'a> {
         (self.bytes, self.ranges)
     }
 
-    /// Number of words, including the name of the command.
+    /// Returns the number of arguments, including the command name.
     #[inline]
     pub fn len(&self) -> usize {
         self.ranges.len()
@@ -32,7 +33,7 @@ impl<'a> Args<'a> {
         self.ranges.is_empty()
     }
 
-    /// Word `number`, or `None` after the last word.
+    /// Returns the argument at index `number`, or `None` if the index is out of bounds.
     #[inline]
     pub fn get(&self, number: usize) -> Option<&'a [u8]> {
         let (start, length) = *self.ranges.get(number)?;
@@ -48,28 +49,30 @@ impl<'a> Args<'a> {
             .map(move |(start, length)| &bytes[*start as usize..*start as usize + *length as usize])
     }
 
-    /// The words from `number` on.
+    /// Returns the arguments starting at index `number`.
     pub fn from(&self, number: usize) -> Args<'a> {
         Args { bytes: self.bytes, ranges: &self.ranges[number.min(self.ranges.len())..] }
     }
 
-    /// The words two by two, such as keys with their values. A last single word is left out.
+    /// Iterates over the arguments in pairs, such as keys and their values. An unpaired final
+    /// argument is skipped.
     pub fn pairs(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
         self.iter().step_by(2).zip(self.iter().skip(1).step_by(2))
     }
 
-    /// The first `count` words, and those after them.
+    /// Splits the list into the first `count` arguments and the rest.
     pub fn split_at(&self, count: usize) -> (Args<'a>, Args<'a>) {
         let (first, rest) = self.ranges.split_at(count.min(self.ranges.len()));
         (Args { bytes: self.bytes, ranges: first }, Args { bytes: self.bytes, ranges: rest })
     }
 
-    /// Compares word `number` with `word`, which must be in upper case, without regard to case.
+    /// Returns whether the argument at index `number` equals the uppercase keyword `word`, ignoring
+    /// ASCII case.
     pub fn is(&self, number: usize, word: &str) -> bool {
         self.get(number).is_some_and(|found| found.eq_ignore_ascii_case(word.as_bytes()))
     }
 
-    /// Length of all words, in bytes.
+    /// Returns the total length of all arguments in bytes.
     #[inline]
     pub fn bytes(&self) -> usize {
         self.ranges.iter().map(|(_, length)| *length as usize).sum()
@@ -79,8 +82,10 @@ impl<'a> Args<'a> {
 impl std::ops::Index<usize> for Args<'_> {
     type Output = [u8];
 
+    /// Returns an argument whose presence is guaranteed by the command's arity.
+    ///
     /// # Panics
-    /// Past the last word: for words whose presence the command's arity proves.
+    /// Panics if the index is out of bounds.
     #[inline]
     fn index(&self, number: usize) -> &[u8] {
         self.get(number).expect("the arity of the command was checked")
@@ -93,7 +98,7 @@ impl std::fmt::Debug for Args<'_> {
     }
 }
 
-/// A copy of a request's words, for example to queue it after `MULTI`.
+/// An owned copy of a request's arguments, used for example to queue a command after `MULTI`.
 #[derive(Clone, Default)]
 pub struct OwnedRequest {
     bytes: Vec<u8>,
@@ -114,12 +119,12 @@ impl OwnedRequest {
         request
     }
 
-    /// An empty request with memory for `words` words of `bytes` bytes in all.
+    /// Creates an empty request with capacity for `words` arguments totalling `bytes` bytes.
     pub fn with_capacity(words: usize, bytes: usize) -> OwnedRequest {
         OwnedRequest { bytes: Vec::with_capacity(bytes), ranges: Vec::with_capacity(words) }
     }
 
-    /// Adds a word that consists of two parts.
+    /// Appends one argument formed by concatenating `first` and `second`.
     pub fn push(&mut self, [first, second]: [&[u8]; 2]) {
         let length = first.len() + second.len();
         self.ranges.push((self.bytes.len() as u32, length as u32));
@@ -127,7 +132,7 @@ impl OwnedRequest {
         self.bytes.extend_from_slice(second);
     }
 
-    /// Removes all words. Frees memory that only an unusually large request needed.
+    /// Removes all arguments and releases any excess capacity left by an unusually large request.
     pub fn clear(&mut self) {
         self.ranges.clear();
         self.ranges.shrink_to(KEPT.0);
@@ -143,7 +148,7 @@ impl OwnedRequest {
         (self.bytes, self.ranges)
     }
 
-    /// Allocated memory, in bytes.
+    /// Returns the heap memory allocated by this request, in bytes.
     pub fn memory(&self) -> usize {
         self.bytes.capacity() + self.ranges.capacity() * size_of::<Range>()
     }
@@ -155,12 +160,13 @@ impl std::fmt::Debug for OwnedRequest {
     }
 }
 
-/// The words of a request in any representation. The first is the name of the command.
+/// Indexed access to a request's arguments, regardless of how they are stored. Index 0 is the
+/// command name.
 pub trait Arguments {
-    /// Number of words.
+    /// Returns the number of arguments, including the command name.
     fn count(&self) -> usize;
 
-    /// The word at `index`, which must exist.
+    /// Returns the argument at `index`, which must be in bounds.
     fn argument(&self, index: usize) -> &[u8];
 }
 

@@ -1,4 +1,4 @@
-//! Encodes requests of a client.
+//! Builds and encodes the requests that a client sends.
 
 use crate::integer::{Text, write_i64};
 
@@ -13,11 +13,12 @@ use crate::integer::{Text, write_i64};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Command {
     words: usize,
-    /// The words as bulk strings. The header with their number is written last.
+    /// The arguments encoded as bulk strings. The array header is added only once their number is
+    /// final.
     packed: Vec<u8>,
 }
 
-/// Begins a request with the first word of the command's name.
+/// Starts building a request for the command `name`. Add any subcommand as an argument.
 pub fn cmd(name: &str) -> Command {
     Command::default().arg(name)
 }
@@ -35,7 +36,7 @@ impl Command {
         self
     }
 
-    /// The encoded request.
+    /// Returns the request encoded as RESP.
     pub fn packed(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.packed.len() + 16);
         self.pack_into(&mut out);
@@ -58,7 +59,7 @@ impl Command {
 }
 
 impl<W: AsRef<[u8]>> FromIterator<W> for Command {
-    /// A request with these words. The first is the name of the command.
+    /// Builds a request from a list of arguments, the first of which is the command name.
     fn from_iter<I: IntoIterator<Item = W>>(words: I) -> Command {
         words.into_iter().fold(Command::default(), Command::arg)
     }

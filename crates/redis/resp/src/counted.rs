@@ -1,15 +1,16 @@
-//! Items of a reply that are written before their number is known.
+//! Buffers the elements of a reply whose element count is not known in advance.
 
 use crate::reply::{Fragment, Reply};
 
-/// The items of an array or a map, and their number.
+/// Buffers and counts the items of an array or map reply, so that its length header can be written
+/// once they are complete.
 #[derive(Debug)]
 pub struct CountedItems<'a> {
     items: Fragment<'a>,
     count: usize,
 }
 
-/// The end of [`CountedItems`] at some moment.
+/// A saved end position to which [`CountedItems`] can later be truncated.
 #[derive(Clone, Copy, Debug)]
 pub struct ItemsEnd {
     bytes: usize,
@@ -17,7 +18,7 @@ pub struct ItemsEnd {
 }
 
 impl<'a> CountedItems<'a> {
-    /// Begins items that are appended to `reply` later.
+    /// Creates an empty buffer of items that will later be appended to `reply`.
     pub fn new(reply: &Reply<'a>) -> CountedItems<'a> {
         CountedItems { items: reply.fragment(), count: 0 }
     }
@@ -27,7 +28,7 @@ impl<'a> CountedItems<'a> {
         self.count
     }
 
-    /// Adds an item, which the caller must write to the result.
+    /// Counts one more item and returns the encoder to which the caller must write it.
     #[inline]
     pub fn add(&mut self) -> Reply<'_> {
         self.count += 1;
@@ -49,7 +50,7 @@ impl<'a> CountedItems<'a> {
         reply.append(&self.items);
     }
 
-    /// Each item must be a key and its value.
+    /// Writes the items to `reply` as a map. Each item must consist of a key followed by its value.
     pub fn write_map(&self, reply: &mut Reply<'_>) {
         reply.map(self.count);
         reply.append(&self.items);

@@ -1,5 +1,5 @@
-//! Floating-point numbers as decimal text, as Redis 7.2 writes them: with the fewest digits that
-//! parse to the same number.
+//! Formats floating-point numbers as Redis 7.2 does, using the fewest digits that parse back to the
+//! same value.
 //!
 //! ```text
 //!  3   0.1   -2.5   1e+20   1e-7   inf   -inf   nan
@@ -10,15 +10,15 @@ use crate::integer::write_i64;
 /// Whole numbers up to this magnitude are written without an exponent.
 const LARGEST_WHOLE: f64 = (1u64 << 62) as f64;
 
-/// The integer that has the same text as `number`, if there is one.
+/// Returns `number` as an integer if both would be formatted identically.
 #[inline]
 pub fn whole(number: f64) -> Option<i64> {
     let whole = number as i64;
-    // The bits distinguish -0 from 0.
+    // Compare the bit patterns to distinguish -0 from 0.
     ((whole as f64).to_bits() == number.to_bits() && number.abs() <= LARGEST_WHOLE).then_some(whole)
 }
 
-/// Appends the text of a number.
+/// Appends the decimal representation of `number` to `out`.
 pub fn write_f64(out: &mut Vec<u8>, number: f64) {
     match whole(number) {
         Some(whole) => write_i64(out, whole),
@@ -34,7 +34,7 @@ fn write_digits(out: &mut Vec<u8>, number: f64) {
     let text = format!("{:e}", number.abs());
     let (mantissa, exponent) = text.split_once('e').unwrap_or((text.as_str(), "0"));
     let digits: Vec<u8> = mantissa.bytes().filter(|byte| *byte != b'.').collect();
-    // The power of ten of the first digit, and of the last.
+    // `first` and `last` are the decimal exponents of the first and last digit.
     let first: i32 = exponent.parse().unwrap_or(0);
     let last = first + 1 - digits.len() as i32;
     if number < 0.0 {
@@ -56,7 +56,7 @@ fn write_digits(out: &mut Vec<u8>, number: f64) {
     }
 }
 
-/// Writes digits with a point. `first` is the power of ten of the first digit.
+/// Writes `digits` with a decimal point. `first` is the decimal exponent of the first digit.
 fn write_fraction(out: &mut Vec<u8>, digits: &[u8], first: i32) {
     match usize::try_from(first) {
         Ok(first) => {

@@ -1,25 +1,26 @@
-//! Checks that a reply has the length that its headers state. Otherwise the client would take the
-//! rest of it for the reply to its next request, or wait for more.
+//! Checks that a reply contains exactly as many elements as its headers declare. Otherwise the
+//! client would either mistake the excess for the next reply or keep waiting for the missing
+//! elements.
 //!
 //! ```text
 //!  *2\r\n $1\r\na\r\n             an element is missing
 //!  *1\r\n $1\r\na\r\n :7\r\n      one is left over
 //! ```
 
-/// Whether `bytes` are one reply, maybe after push messages.
+/// Returns whether `bytes` contains exactly one reply, optionally preceded by push messages.
 #[inline(always)]
 pub fn is_one_reply(bytes: &[u8]) -> bool {
     match bytes {
         [] => false,
         [b'*' | b'%' | b'~' | b'>' | b'|', ..] => has_stated_elements(bytes),
-        // A scalar has the right length by itself.
+        // A scalar has no element count that could be wrong.
         _ => true,
     }
 }
 
-/// As [`is_one_reply`], for bytes that begin with the header of an aggregate.
+/// Implements [`is_one_reply`] for input that starts with an aggregate header.
 fn has_stated_elements(mut bytes: &[u8]) -> bool {
-    // Replies, and missing elements of the current one.
+    // Count the replies seen so far, and the elements that the current one still needs.
     let mut replies = 0_usize;
     let mut missing = 0_usize;
     while let Some(kind) = bytes.first() {
@@ -33,9 +34,9 @@ fn has_stated_elements(mut bytes: &[u8]) -> bool {
     (replies, missing) == (1, 0)
 }
 
-/// Skips a scalar, or a header. Returns the number of elements that must follow.
+/// Skips one scalar or aggregate header and returns the number of elements that must follow it.
 fn skip(bytes: &mut &[u8]) -> Option<usize> {
-    // Lines have a few bytes, too few for `memchr`.
+    // These lines are too short to benefit from `memchr`.
     let end = bytes.iter().position(|byte| *byte == b'\n')?;
     let (line, rest) = bytes.split_at(end + 1);
     *bytes = rest;
@@ -53,7 +54,7 @@ fn skip(bytes: &mut &[u8]) -> Option<usize> {
             Some(0)
         }
         b'%' => number.checked_mul(2),
-        // The reply follows its attributes.
+        // The attribute pairs are followed by one more element, the reply that they describe.
         b'|' => number.checked_mul(2)?.checked_add(1),
         _ => Some(number),
     }

@@ -1,12 +1,13 @@
-//! Inline requests: words on a line, as sent by users of `telnet`.
+//! Parses inline requests, which are lines of space-separated arguments as typed in a `telnet`
+//! session.
 
 /// The line has unbalanced quotes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnbalancedQuotes;
 
-/// Splits a line at white space and calls `word` for each word. Supports `"…"` with the escapes `\n
-/// \r \t \b \a \xHH`, and `'…'` with `\'`. Fails if a quote is not closed, or not followed by white
-/// space.
+/// Splits a line on whitespace and calls `word` for each argument. Supports `"…"` with the escapes
+/// `\n \r \t \b \a \xHH`, and `'…'` with `\'`. Fails if a quote is unclosed or a closing quote is
+/// followed by anything but whitespace.
 pub fn split(line: &[u8], mut word: impl FnMut(&[u8])) -> Result<(), UnbalancedQuotes> {
     let mut rest = line;
     let mut text = Vec::new();
@@ -26,7 +27,8 @@ pub fn split(line: &[u8], mut word: impl FnMut(&[u8])) -> Result<(), UnbalancedQ
     }
 }
 
-/// Parses a word that does not begin with a quote. A quote within it begins a quoted part.
+/// Parses an argument that does not start with a quote. A quote later in the argument opens a
+/// quoted section.
 fn plain<'l>(mut rest: &'l [u8], text: &mut Vec<u8>) -> Result<&'l [u8], UnbalancedQuotes> {
     while let [first, after @ ..] = rest {
         match first {

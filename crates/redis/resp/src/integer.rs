@@ -1,9 +1,9 @@
-//! Integers as decimal text, without allocation.
+//! Formats integers as decimal text without allocating.
 
-/// Maximum length of the text, in bytes: that of the smallest signed integer.
+/// Maximum length in bytes of a formatted integer, which is the length of `i64::MIN`.
 pub const MAX_INTEGER_LENGTH: usize = 20;
 
-/// The text of an integer, on the stack.
+/// The decimal representation of an integer, stored on the stack.
 #[derive(Clone, Copy)]
 pub struct Text {
     bytes: [u8; MAX_INTEGER_LENGTH],
@@ -23,7 +23,7 @@ impl Text {
     #[inline]
     pub fn of_u64(mut number: u64) -> Text {
         let mut text = Text { bytes: [0; MAX_INTEGER_LENGTH], start: MAX_INTEGER_LENGTH };
-        // Two digits per division, as divisions are slow.
+        // Produce two digits per iteration, because division is slow.
         while number >= 100 {
             let pair = number % 100;
             number /= 100;
@@ -54,7 +54,7 @@ impl std::fmt::Debug for Text {
     }
 }
 
-/// Appends the text of a signed integer.
+/// Appends the decimal representation of `number` to `out`.
 pub fn write_i64(out: &mut Vec<u8>, number: i64) {
     out.extend_from_slice(Text::of_i64(number).as_bytes());
 }

@@ -1,5 +1,9 @@
-//! Encodes and parses requests and replies of the Redis protocol, for servers and clients. This
-//! crate uses no sockets and no files.
+//! Encodes and parses requests and replies in the Redis protocol, for both servers and clients.
+//!
+//! The crate works on byte buffers and opens no sockets or files. Because the network can split a
+//! message anywhere, both decoders are incremental: given half a request, the decoder remembers its
+//! position and resumes there when more bytes arrive. A parsed request borrows its arguments from
+//! the receive buffer, and replies are encoded directly into the output buffer.
 //!
 //! ```text
 //!  client                                  server

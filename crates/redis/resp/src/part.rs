@@ -1,4 +1,4 @@
-//! Reads a complete reply part by part, without a copy.
+//! Splits a complete reply into tokens without copying it.
 //!
 //! ```text
 //!  *2\r\n $2\r\nhi\r\n :7\r\n   ─▶   Array(2), Bulk("hi"), Integer(7)
@@ -6,7 +6,8 @@
 
 use memchr::memchr;
 
-/// A scalar, or the header of an array, a map or a set. Its elements follow as further parts.
+/// One token of a reply: a scalar, or the header of an array, map or set, whose elements follow as
+/// further tokens.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Part<'a> {
     Null,
@@ -16,23 +17,23 @@ pub enum Part<'a> {
     Bulk(&'a [u8]),
     Double(f64),
     Boolean(bool),
-    /// The digits of an integer of any length.
+    /// The decimal digits of an arbitrary-precision integer.
     BigNumber(&'a [u8]),
     Verbatim {
         format: &'a [u8],
         text: &'a [u8],
     },
-    /// The number of elements.
+    /// An array header with the number of elements that follow.
     Array(usize),
-    /// The number of pairs.
+    /// A map header with the number of key-value pairs that follow.
     Map(usize),
-    /// The number of elements.
+    /// A set header with the number of elements that follow.
     Set(usize),
 }
 
 impl<'a> Part<'a> {
-    /// Removes the first part from `bytes`. Returns `None` if it is incomplete or invalid, and for
-    /// push messages and attributes, which no command returns.
+    /// Consumes the next token from `bytes`. Returns `None` if it is incomplete or invalid, or if
+    /// it is a push message or attribute, which no command returns.
     #[inline]
     pub fn take(bytes: &mut &'a [u8]) -> Option<Part<'a>> {
         let (kind, rest) = bytes.split_first()?;
@@ -63,7 +64,7 @@ impl<'a> Part<'a> {
     }
 }
 
-/// Removes a string from `bytes`. `length` is the text of its length.
+/// Consumes a string from `bytes`, given its `length` as decimal text.
 fn take_string<'a>(length: &[u8], bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (text, rest) = bytes.split_at_checked(number(length)?)?;
     *bytes = rest.strip_prefix(b"\r\n")?;

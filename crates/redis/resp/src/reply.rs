@@ -1,4 +1,5 @@
-//! Encodes replies. Types that RESP2 lacks are converted to similar ones.
+//! Encodes replies in RESP2 or RESP3. Types that RESP2 lacks are mapped to their closest
+//! equivalent.
 //!
 //! ```text
 //!              RESP2            RESP3
@@ -10,6 +11,10 @@
 //!  boolean     :1 / :0          #t / #f
 //!  verbatim    $…               =… with its format
 //! ```
+//!
+//! A reply can be bounded by a length limit and by a memory budget shared between clients. The
+//! encoding methods do not return errors when a bound is exceeded. Instead, the reply is marked as
+//! truncated, which the caller must check before sending it.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,14 +22,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// The version of the protocol that a client uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Protocol {
-    /// The default, until `HELLO 3`.
+    /// RESP2, which a client uses until it sends `HELLO 3`.
     #[default]
     Two,
     Three,
 }
 
 impl Protocol {
-    /// The number of the version.
+    /// Returns the protocol version as a number.
     pub fn number(self) -> i64 {
         match self {
             Protocol::Two => 2,
@@ -33,18 +38,18 @@ impl Protocol {
     }
 }
 
-/// Length from which on a buffer grows by a quarter, in bytes. Shorter ones are doubled.
+/// Buffers of at least this many bytes grow by a quarter. Smaller buffers double in size.
 const LARGE: usize = 16 << 20;
-/// Maximum length of a header or a number, in bytes.
+/// Upper bound on the encoded length of a header or number, in bytes.
 const SHORT: usize = 32;
 
-/// Growth of a buffer from which on it is charged, in bytes.
+/// The smallest increase in buffer capacity that is charged to the budget, in bytes.
 const CHARGED_FROM: usize = 64 << 10;
 
-/// Memory that the buffers of several clients share.
+/// A memory budget shared by the buffers of multiple clients.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget<'a> {
-    /// Bytes in use.
+    /// Number of bytes currently charged to the budget.
     pub used: &'a AtomicUsize,
     pub limit: usize,
 }
@@ -53,30 +58,32 @@ pub struct Budget<'a> {
 pub struct Reply<'a> {
     out: &'a mut Vec<u8>,
     protocol: Protocol,
-    /// Maximum length of the buffer. 0 once the reply has exceeded it.
+    /// Maximum length of the buffer in bytes. It is set to 0 once the reply has exceeded a limit.
     most: usize,
     budget: Option<Budget<'a>>,
-    /// Bytes of the budget that this reply has used.
+    /// Number of bytes that this reply has charged to the budget.
     charged: usize,
-    /// Set if the reply continues a fragment.
+    /// The fragment's accounting state, if this encoder writes into a fragment.
     progress: Option<&'a Progress>,
 }
 
-/// The state of a reply, to which it can [return](Reply::rewind).
+/// A savepoint to which a reply can be [rewound](Reply::rewind).
 #[derive(Clone, Copy, Debug)]
 pub struct Mark {
     length: usize,
     most: usize,
 }
 
-/// What the replies to a fragment have done so far.
+/// Tracks whether a fragment has been truncated and how much budget it has used, across all
+/// encoders that write to it.
 #[derive(Debug, Default)]
 struct Progress {
     is_cut: Cell<bool>,
     charged: Cell<usize>,
 }
 
-/// A part of a reply that is written before what precedes it, such as the number of its elements.
+/// A separately buffered part of a reply. It allows content to be encoded before the bytes that
+/// precede it, such as an element count, are known.
 #[derive(Debug)]
 pub struct Fragment<'a> {
     bytes: Vec<u8>,
@@ -100,7 +107,7 @@ impl Fragment<'_> {
         }
     }
 
-    /// Appends to the fragment.
+    /// Returns an encoder that appends to this fragment.
     pub fn reply(&mut self) -> Reply<'_> {
         let reply = Reply::limited(&mut self.bytes, self.protocol, self.most);
         Reply { budget: self.budget, progress: Some(&self.progress), ..reply }
@@ -110,7 +117,7 @@ impl Fragment<'_> {
         self.protocol
     }
 
-    /// Its length in bytes.
+    /// Returns the length of the fragment in bytes.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
@@ -119,39 +126,39 @@ impl Fragment<'_> {
         self.bytes.is_empty()
     }
 
-    /// Drops everything from `start` on.
+    /// Discards all bytes at or after the offset `start`.
     pub fn truncate(&mut self, start: usize) {
         self.bytes.truncate(start);
     }
 }
 
 impl<'a> Reply<'a> {
-    /// Appends the reply to `out`.
+    /// Creates an encoder that appends a reply to `out`.
     #[inline(always)]
     pub fn new(out: &'a mut Vec<u8>, protocol: Protocol) -> Reply<'a> {
         Reply::limited(out, protocol, usize::MAX)
     }
 
-    /// As [`new`](Reply::new), but `out` grows to at most about `most` bytes. What exceeds that is
-    /// not written, and neither is the rest: see [`is_cut`](Reply::is_cut).
+    /// Like [`new`](Reply::new), but limits `out` to roughly `most` bytes. A write that exceeds the
+    /// limit truncates the reply, which [`is_cut`](Reply::is_cut) reports.
     #[inline(always)]
     pub fn limited(out: &'a mut Vec<u8>, protocol: Protocol, most: usize) -> Reply<'a> {
         Reply { out, protocol, most: most.max(1), budget: None, charged: 0, progress: None }
     }
 
-    /// Lets the buffer grow to at most about `most` bytes, as [`limited`](Reply::limited).
+    /// Limits the buffer to roughly `most` bytes, as [`limited`](Reply::limited) does.
     #[inline(always)]
     pub fn up_to(self, most: usize) -> Reply<'a> {
         Reply { most: most.max(1), ..self }
     }
 
-    /// Takes memory from a budget before the buffer grows. If there is none left, the reply is
-    /// [cut](Reply::is_cut).
+    /// Charges buffer growth to `budget` before allocating. If the budget is exhausted, the reply
+    /// is [truncated](Reply::is_cut).
     pub fn with_budget(self, budget: Budget<'a>) -> Reply<'a> {
         Reply { budget: Some(budget), ..self }
     }
 
-    /// Lets the reply use twice the limit of its budget during `work`.
+    /// Runs `work` with the reply's budget limit temporarily doubled.
     #[inline(always)]
     pub fn with_overdraft<R>(&mut self, work: impl FnOnce(&mut Self) -> R) -> R {
         let budget = self.budget;
@@ -161,7 +168,7 @@ impl<'a> Reply<'a> {
         result
     }
 
-    /// Cuts a reply that exceeds its budget even after `freed` bytes of it are given back.
+    /// Truncates the reply if its budget would still be exceeded after `freed` bytes are released.
     #[inline(always)]
     pub fn repay_overdraft(&mut self, freed: usize) {
         if self.charged > 0
@@ -177,7 +184,8 @@ impl<'a> Reply<'a> {
         Mark { length: self.out.len(), most: self.most }
     }
 
-    /// Drops what follows `mark`. If that has cut the reply, it is no longer cut, and frees its memory.
+    /// Discards everything written since `mark`. If those writes truncated the reply, this clears
+    /// the truncation and frees the excess memory.
     pub fn rewind(&mut self, mark: Mark) {
         self.out.truncate(mark.length);
         if self.is_cut() {
@@ -186,26 +194,28 @@ impl<'a> Reply<'a> {
         self.most = mark.most;
     }
 
-    /// Bytes that were added to the use of the budget. The caller subtracts them once it accounts
-    /// for the buffer.
+    /// Returns the bytes that this reply has charged to the budget. The caller must subtract them
+    /// when it takes over accounting for the buffer.
     pub fn charged(&self) -> usize {
         self.charged
     }
 
-    /// Whether the reply is incomplete, because it is longer than allowed. It must not be sent.
+    /// Returns whether the reply was truncated because it exceeded a limit. A truncated reply must
+    /// not be sent.
     pub fn is_cut(&self) -> bool {
         self.most == 0
     }
 
-    /// As [`is_cut`](Reply::is_cut), after a check of the length, which nulls and simple strings leave out.
-    /// A command that stops early for its reply asks this.
+    /// Like [`is_cut`](Reply::is_cut), but first checks the length, because nulls and simple
+    /// strings are written unchecked. Commands call this to stop early when their reply is too
+    /// large.
     #[inline]
     pub fn overflows(&mut self) -> bool {
         self.is_cut() || !self.allows(0)
     }
 
-    /// Whether the reply may become so many bytes longer. If not, it is [cut](Reply::is_cut). Call it
-    /// before a long part is built.
+    /// Returns whether the reply may grow by `more` bytes, and marks it as
+    /// [truncated](Reply::is_cut) if not. Call this before building a large element.
     pub fn allows(&mut self, more: usize) -> bool {
         let is_left = self.budget.is_none_or(|Budget { used, limit }| {
             more < CHARGED_FROM || used.load(Ordering::Relaxed).saturating_add(more) <= limit
@@ -213,16 +223,17 @@ impl<'a> Reply<'a> {
         (is_left && self.out.len().saturating_add(more) <= self.most) || self.cut()
     }
 
-    /// Begins a part that is appended later. It is as long as the reply may become now.
+    /// Creates a fragment to be appended later. Its length limit is the space currently remaining
+    /// in this reply.
     pub fn fragment(&self) -> Fragment<'a> {
         let Reply { protocol, budget, .. } = *self;
         let most = self.most.saturating_sub(self.out.len());
         Fragment { bytes: Vec::new(), protocol, most, budget, progress: Progress::default() }
     }
 
-    /// Appends a part.
+    /// Appends a previously encoded fragment to the reply.
     pub fn append(&mut self, part: &Fragment<'_>) {
-        // The reply counts these bytes from now on.
+        // Release the fragment's charge, because the reply accounts for these bytes from now on.
         part.end_charge();
         if part.progress.is_cut.get() {
             self.cut();
@@ -231,14 +242,14 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// Writes nothing more.
+    /// Marks the reply as truncated. Always returns `false`.
     fn cut(&mut self) -> bool {
         self.most = 0;
         self.progress.iter().for_each(|it| it.is_cut.set(true));
         false
     }
 
-    /// Makes room for further bytes. Returns `false` if they are too many.
+    /// Reserves space for `more` bytes. Returns `false` if that would exceed a limit.
     #[inline]
     fn reserve(&mut self, more: usize) -> bool {
         if self.out.len().saturating_add(more) > self.most {
@@ -247,12 +258,13 @@ impl<'a> Reply<'a> {
         self.out.capacity() - self.out.len() >= more || self.grow(more)
     }
 
-    /// Makes the buffer larger. Returns `false` if the budget does not allow that.
+    /// Grows the buffer. Returns `false` if the budget is insufficient.
     #[cold]
     fn grow(&mut self, more: usize) -> bool {
         let length = self.out.len();
         let ample = more.max(if length < LARGE { length } else { length / 4 });
-        // Unused capacity counts too, so it must not take a client beyond the limit.
+        // Spare capacity is charged too, so allocate generously only when that cannot push the
+        // client over the limit.
         let is_far_from_limit = self.budget.is_none_or(|Budget { used, limit }| {
             ample < CHARGED_FROM || used.load(Ordering::Relaxed).saturating_add(ample) <= limit / 4
         });
@@ -267,7 +279,8 @@ impl<'a> Reply<'a> {
             }
             self.charged += growth;
             self.progress.iter().for_each(|it| it.charged.set(it.charged.get() + growth));
-            // Otherwise the measured memory of the command would count it again.
+            // The growth is already charged to the budget, so keep the command's heap meter from
+            // counting it again.
             aryavarth_base::heap::exempt(|| self.out.reserve_exact(more));
         } else {
             self.out.reserve_exact(more);
@@ -275,17 +288,17 @@ impl<'a> Reply<'a> {
         true
     }
 
-    /// The version of the protocol.
+    /// Returns the protocol version in which the reply is encoded.
     pub fn protocol(&self) -> Protocol {
         self.protocol
     }
 
-    /// Changes the version for the rest of the reply, as `HELLO` does.
+    /// Switches the protocol version for the rest of the reply, as `HELLO` requires.
     pub fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
     }
 
-    /// The buffer, including earlier replies.
+    /// Returns the underlying output buffer, which also contains earlier replies.
     pub fn buffer(&mut self) -> &mut Vec<u8> {
         self.out
     }
@@ -295,7 +308,8 @@ impl<'a> Reply<'a> {
             return;
         }
         let digit = |number: i64| b'0' + (number % 10) as u8;
-        // Most lengths are short, and a copy of a fixed length needs no call.
+        // Fast paths for the common one- and two-digit numbers: a fixed-size copy needs no function
+        // call.
         match number {
             0..10 => self.out.extend_from_slice(&[kind, digit(number), b'\r', b'\n']),
             10..100 => {
@@ -315,7 +329,7 @@ impl<'a> Reply<'a> {
         self.out.extend_from_slice(b"+OK\r\n");
     }
 
-    /// A simple string without line ends.
+    /// Writes a simple string, which must not contain line breaks.
     pub fn simple(&mut self, text: &str) {
         debug_assert!(!text.contains(['\r', '\n']));
         self.out.push(b'+');
@@ -323,8 +337,8 @@ impl<'a> Reply<'a> {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// An error that begins with its code. Line ends become spaces, so that the text cannot contain
-    /// another reply.
+    /// Writes an error reply whose `text` starts with the error code. Line breaks are replaced by
+    /// spaces so that the text cannot inject another reply.
     pub fn error(&mut self, text: &str) {
         self.out.push(b'-');
         let text = text.trim_end_matches(['\r', '\n']);
@@ -332,13 +346,13 @@ impl<'a> Reply<'a> {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// An integer.
+    /// Writes an integer reply.
     #[inline]
     pub fn integer(&mut self, number: i64) {
         self.header(b':', number);
     }
 
-    /// An integer, or null.
+    /// Writes an integer, or null for `None`.
     pub fn integer_or_null(&mut self, number: Option<i64>) {
         match number {
             Some(number) => self.integer(number),
@@ -346,12 +360,12 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// A non-negative integer, such as a count or a length.
+    /// Writes a non-negative integer, such as a count or a length.
     pub fn count(&mut self, number: usize) {
         self.integer(i64::try_from(number).unwrap_or(i64::MAX));
     }
 
-    /// A bulk string.
+    /// Writes a bulk string.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
         if !self.reserve(bytes.len().saturating_add(2 * SHORT)) {
@@ -362,10 +376,11 @@ impl<'a> Reply<'a> {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// A bulk string of `length` bytes, which `fill` appends to the buffer.
+    /// Writes a bulk string of `length` bytes, whose contents `fill` appends directly to the
+    /// buffer.
     ///
     /// # Errors
-    /// Those of `fill`. The reply is unchanged then.
+    /// Returns any error from `fill`, leaving the reply unchanged.
     pub fn bulk_with<E>(
         &mut self,
         length: usize,
@@ -380,7 +395,7 @@ impl<'a> Reply<'a> {
         Ok(())
     }
 
-    /// A bulk string, or null.
+    /// Writes a bulk string, or null for `None`.
     pub fn bulk_or_null(&mut self, bytes: Option<&[u8]>) {
         match bytes {
             Some(bytes) => self.bulk(bytes),
@@ -388,7 +403,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// An array of bulk strings.
+    /// Writes an array of bulk strings.
     pub fn bulks(
         &mut self,
         items: impl IntoIterator<Item: AsRef<[u8]>, IntoIter: ExactSizeIterator>,
@@ -398,7 +413,7 @@ impl<'a> Reply<'a> {
         items.for_each(|item| self.bulk(item.as_ref()));
     }
 
-    /// Null.
+    /// Writes a null, which RESP2 encodes as a null bulk string.
     #[inline]
     pub fn null(&mut self) {
         self.out.extend_from_slice(match self.protocol {
@@ -407,7 +422,7 @@ impl<'a> Reply<'a> {
         });
     }
 
-    /// Null in place of an array.
+    /// Writes a null where the client expects an array.
     pub fn null_array(&mut self) {
         self.out.extend_from_slice(match self.protocol {
             Protocol::Two => b"*-1\r\n",
@@ -415,12 +430,12 @@ impl<'a> Reply<'a> {
         });
     }
 
-    /// The header of an array. `length` elements must follow.
+    /// Writes an array header. The caller must then write `length` elements.
     pub fn array(&mut self, length: usize) {
         self.header(b'*', length as i64);
     }
 
-    /// The header of a map. `length` pairs of key and value must follow.
+    /// Writes a map header. The caller must then write `length` key-value pairs.
     pub fn map(&mut self, length: usize) {
         match self.protocol {
             Protocol::Two => self.header(b'*', 2 * length as i64),
@@ -428,14 +443,15 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// A key of a map. Its value must follow: `reply.field("length").count(3)`.
+    /// Writes a map key. The caller must then write its value, as in
+    /// `reply.field("length").count(3)`.
     #[must_use = "the value must follow"]
     pub fn field(&mut self, name: &str) -> &mut Self {
         self.bulk(name.as_bytes());
         self
     }
 
-    /// The header of a set. `length` elements must follow.
+    /// Writes a set header. The caller must then write `length` elements.
     pub fn set(&mut self, length: usize) {
         match self.protocol {
             Protocol::Two => self.header(b'*', length as i64),
@@ -443,7 +459,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// The header of a push message. `length` elements must follow.
+    /// Writes the header of a push message. The caller must then write `length` elements.
     pub fn push(&mut self, length: usize) {
         match self.protocol {
             Protocol::Two => self.header(b'*', length as i64),
@@ -451,7 +467,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// A floating-point number.
+    /// Writes a floating-point number.
     pub fn double(&mut self, number: f64) {
         if let Some(whole) = crate::double::whole(number) {
             return self.double_text(crate::integer::Text::of_i64(whole).as_bytes());
@@ -461,7 +477,7 @@ impl<'a> Reply<'a> {
         self.double_text(&text);
     }
 
-    /// A floating-point number whose text is given.
+    /// Writes a floating-point number that is already formatted as text.
     pub fn double_text(&mut self, text: &[u8]) {
         match self.protocol {
             Protocol::Two => self.bulk(text),
@@ -473,7 +489,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// A boolean.
+    /// Writes a boolean, which RESP2 encodes as the integer 1 or 0.
     pub fn boolean(&mut self, yes: bool) {
         match self.protocol {
             Protocol::Two => self.integer(i64::from(yes)),
@@ -483,7 +499,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// Text for people.
+    /// Writes human-readable text as a verbatim string, or as a bulk string in RESP2.
     pub fn verbatim(&mut self, text: &str) {
         match self.protocol {
             Protocol::Two => self.bulk(text.as_bytes()),

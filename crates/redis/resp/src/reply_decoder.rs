@@ -1,4 +1,7 @@
-//! Parses replies that arrive in any number of parts.
+//! Incrementally parses replies, which may arrive split into arbitrary chunks.
+//!
+//! The decoder keeps a stack with one frame for each unfinished aggregate. Every completed value is
+//! added to the innermost frame, and the reply is returned once the stack is empty.
 //!
 //! ```text
 //!  *2\r\n            an array: its frame waits for two elements
@@ -7,9 +10,9 @@
 //! ```
 //!
 //! # Invariants
-//! - Each byte is read only once, whatever the size of the parts.
-//! - Memory use depends on the bytes received, not on the lengths announced.
-//! - Parsing is not recursive. Nesting has a limit, as code that walks through a [`Value`] is
+//! - Each byte is read only once, regardless of how the input is split.
+//! - Memory use depends on the bytes received, not on the declared lengths.
+//! - Parsing is not recursive. Nesting is still limited, because code that traverses a [`Value`] is
 //!   recursive.
 
 use std::io::{self, BufRead};
@@ -20,7 +23,8 @@ use crate::value::{ErrorReply, Value};
 
 /// Maximum nesting of arrays, maps and similar types.
 const MAX_DEPTH: usize = 100;
-/// Maximum length of a string, in bytes. Twice the longest value, as `DUMP` adds to it.
+/// Maximum length of a string in bytes. This is twice the largest value size, because `DUMP` adds
+/// overhead.
 const MAX_STRING_LENGTH: usize = 1 << 30;
 /// Maximum number of elements of an array, a map or a similar type.
 const MAX_ELEMENTS: usize = 1 << 30;
@@ -29,10 +33,10 @@ const MAX_NUMBER_LINE: usize = 1 << 10;
 /// Maximum memory to allocate for a string before it arrives, in bytes.
 const MAX_RESERVED: usize = 1 << 20;
 
-/// An invalid reply. The bytes after it cannot be parsed.
+/// A protocol error in a reply. The rest of the stream cannot be parsed after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplyError {
-    /// No type of reply begins with this byte.
+    /// The first byte is not a known RESP type marker.
     #[error("a reply cannot begin with '{}'", .0.escape_ascii())]
     Type(u8),
     /// A line is too long.
@@ -41,16 +45,16 @@ pub enum ReplyError {
     /// The length of a string is not a number, or exceeds 1 GiB.
     #[error("invalid length of a string")]
     StringLength,
-    /// The length of an array, a map or the like is not a number, or too large.
+    /// The element count of an aggregate is not a number or is too large.
     #[error("invalid number of elements")]
     Elements,
-    /// A string is longer than announced.
+    /// A string is longer than its declared length.
     #[error("no line end after a string")]
     StringEnd,
     /// Arrays, maps and the like are nested too deeply.
     #[error("nested too deeply")]
     Depth,
-    /// An integer, a double, a boolean or a big number is not one.
+    /// An integer, double, boolean or big number is malformed.
     #[error("invalid number or boolean")]
     Number,
     /// A verbatim string has no format.
@@ -61,14 +65,14 @@ pub enum ReplyError {
     Kind,
 }
 
-/// Parses replies.
+/// An incremental parser for RESP2 and RESP3 replies.
 #[derive(Debug, Default)]
 pub struct ReplyDecoder {
-    /// The received part of a line. Its first byte is the type of the reply.
+    /// The part of the current line received so far. Its first byte is the RESP type marker.
     line: Vec<u8>,
-    /// A string whose length is known.
+    /// The string currently being received, once its length header has been parsed.
     string: Option<PartialString>,
-    /// The incomplete arrays, maps and similar types. The innermost is the last.
+    /// The stack of unfinished aggregates, with the innermost last.
     frames: Vec<Frame>,
 }
 
@@ -76,7 +80,7 @@ pub struct ReplyDecoder {
 struct PartialString {
     kind: u8,
     bytes: Vec<u8>,
-    /// Number of missing bytes, including the line end.
+    /// Number of bytes still to be received, including the trailing CRLF.
     missing: usize,
 }
 
@@ -84,18 +88,18 @@ struct PartialString {
 struct Frame {
     kind: u8,
     values: Vec<Value>,
-    /// Number of missing elements, at least one.
+    /// Number of elements still to be received, which is always at least one.
     missing: usize,
 }
 
-/// Why there is no further reply from a connection.
+/// An error encountered while reading a reply from a connection.
 #[derive(Debug)]
 pub enum ReadError {
-    /// The server has closed it.
+    /// The server closed the connection.
     Closed,
-    /// After a timeout, the call can be repeated.
+    /// An I/O error occurred. If it was a timeout, the read can be retried.
     Io(io::Error),
-    /// The bytes are no reply.
+    /// The received bytes are not a valid reply.
     Reply(ReplyError),
 }
 
@@ -127,8 +131,9 @@ impl ReplyDecoder {
         }
     }
 
-    /// Removes bytes from the beginning of `bytes`: those up to the end of a reply, which is
-    /// returned, or all of them. After an error, the connection cannot be used any more.
+    /// Consumes `bytes` up to the end of the next reply and returns that reply. If it is
+    /// incomplete, consumes all input and returns `None`. The connection is unusable after an
+    /// error.
     pub fn decode(&mut self, bytes: &mut &[u8]) -> Result<Option<Value>, ReplyError> {
         while let Some(value) = self.next_value(bytes)? {
             if let Some(reply) = self.add(value)? {
@@ -138,7 +143,7 @@ impl ReplyDecoder {
         Ok(None)
     }
 
-    /// The next value that is complete in itself: a scalar, or an empty array, map or the like.
+    /// Parses up to the next leaf value, which is a scalar or an empty aggregate.
     fn next_value(&mut self, bytes: &mut &[u8]) -> Result<Option<Value>, ReplyError> {
         loop {
             if self.string.is_some() {
@@ -179,7 +184,8 @@ impl ReplyDecoder {
         Ok(false)
     }
 
-    /// The value that the complete line in `self.line` is. `None` if it announces a string or elements.
+    /// Parses the complete line in `self.line`. Returns `None` if it is a header whose string or
+    /// elements are still to come.
     fn read_line(&mut self) -> Result<Option<Value>, ReplyError> {
         let kind = self.line[0];
         let text = &self.line[1..self.line.len() - 2];
@@ -211,11 +217,11 @@ impl ReplyDecoder {
         Ok(Some(value))
     }
 
-    /// Begins an array, a map or the like. Returns it if it is empty.
+    /// Starts parsing an aggregate of `count` entries. An empty aggregate is returned immediately.
     fn begin(&mut self, kind: u8, count: usize) -> Result<Option<Value>, ReplyError> {
         let missing = match kind {
             b'%' => count * 2,
-            // The reply follows its attributes.
+            // The attribute pairs are followed by one more element, the reply that they describe.
             b'|' => count * 2 + 1,
             _ => count,
         };
@@ -243,7 +249,8 @@ impl ReplyDecoder {
         self.string.take().map(PartialString::finish).transpose()
     }
 
-    /// Adds a value to the innermost array, map or the like. Returns the reply if it is complete with it.
+    /// Adds a value to the innermost unfinished aggregate. Returns the whole reply if this
+    /// completes it.
     fn add(&mut self, mut value: Value) -> Result<Option<Value>, ReplyError> {
         while let Some(mut frame) = self.frames.pop() {
             frame.values.push(value);

@@ -1,4 +1,8 @@
-//! Parses requests that arrive in any number of parts.
+//! Incrementally parses requests, which may arrive split into arbitrary chunks.
+//!
+//! A request is either an array of bulk strings or an inline line of text. For an array, the
+//! decoder records only the offset and length of each argument, so the arguments are used in place
+//! without being copied.
 //!
 //! ```text
 //!  *2\r\n $3\r\n GET\r\n $4\r\n name\r\n        an array of bulk strings
@@ -9,31 +13,32 @@
 //! ```
 //!
 //! # Invariants
-//! - Parsed parts are not parsed again: a request that arrives byte by byte costs no more than a
-//!   complete one.
-//! - No memory is allocated for data that was only announced.
-//! - Positions are relative to the start of the request, so its bytes may be moved.
+//! - Input is not parsed twice, so a request that arrives byte by byte costs no more than one that
+//!   arrives whole.
+//! - No memory is allocated for data that has been declared but not received.
+//! - Offsets are relative to the start of the request, so the caller may move its bytes between
+//!   calls.
 
 use memchr::memchr;
 
 use super::args::{Args, Range};
 use super::inline;
 
-/// Maximum length of a line that announces a count or a length, in bytes.
+/// Maximum length in bytes of a header line that declares a count or a length.
 const MAX_HEADER_LINE: usize = 64 << 10;
-/// Number of words for which memory is kept between requests.
+/// Number of arguments for which the decoder retains capacity between requests.
 const RANGES_KEPT: usize = 1024;
 
-/// The limits of a request.
+/// Size limits that the decoder enforces on each request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Maximum number of words.
+    /// Maximum number of arguments, including the command name.
     pub arguments: usize,
-    /// Maximum length of a word, in bytes.
+    /// Maximum length of one argument, in bytes.
     pub bulk: usize,
     /// Maximum length of an inline request, in bytes.
     pub inline: usize,
-    /// Determines the text of errors.
+    /// Whether the client is authenticated, which selects the error message for an exceeded limit.
     pub caller: Caller,
 }
 
@@ -47,10 +52,11 @@ pub enum Caller {
 }
 
 impl Limits {
-    /// The limits before the login, which are sufficient for `HELLO` and `AUTH`.
+    /// The limits for unauthenticated clients, which are sufficient for `HELLO` and `AUTH`.
     pub const UNAUTHENTICATED: Limits =
         Limits { arguments: 10, bulk: 16 << 10, inline: 16 << 10, caller: Caller::Unknown };
-    /// The limits of commands that a server has already accepted: the highest that it can have.
+    /// The limits for replaying commands that a server has already accepted. They are the highest
+    /// limits that a server can have.
     pub const REPLAYED: Limits = Limits {
         arguments: i32::MAX as usize,
         bulk: 2 << 30,
@@ -59,29 +65,29 @@ impl Limits {
     };
 }
 
-/// An invalid request. The server must close the connection, as the start of the next request is
-/// unknown.
+/// A malformed request. The server must close the connection, because it cannot tell where the next
+/// request starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// The number of words is invalid or too large.
+    /// The argument count is invalid or too large.
     #[error("invalid multibulk length")]
     Count,
-    /// The number of words is too large before the login.
+    /// The argument count exceeds the limit for unauthenticated clients.
     #[error("unauthenticated multibulk length")]
     UnauthenticatedCount,
-    /// The length of a word is invalid or too large.
+    /// An argument's length is invalid or too large.
     #[error("invalid bulk length")]
     Length,
-    /// The length of a word is too large before the login.
+    /// An argument's length exceeds the limit for unauthenticated clients.
     #[error("unauthenticated bulk length")]
     UnauthenticatedLength,
-    /// A word does not begin with its length.
+    /// An argument does not start with a `$` length header.
     #[error("expected '$', got '{}'", (*.0 as char).escape_default())]
     Word(u8),
-    /// The line with the number of words is too long.
+    /// The line that declares the argument count is too long.
     #[error("too big mbulk count string")]
     CountLine,
-    /// The line with the length of a word is too long.
+    /// The line that declares an argument's length is too long.
     #[error("too big bulk count string")]
     LengthLine,
     /// The inline request is too long.
@@ -96,27 +102,27 @@ pub enum ProtocolError {
     Binary,
 }
 
-/// The result of parsing.
+/// The result of trying to parse one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decoded {
-    /// A request with this length in bytes. [`Decoder::args`] returns its words, of which there may
-    /// be none.
+    /// A complete request of this many bytes. [`Decoder::args`] returns its argument list, which
+    /// may be empty.
     Request(usize),
     /// The request is incomplete.
     Incomplete,
 }
 
-/// Parses requests.
+/// An incremental parser for client requests.
 #[derive(Debug, Default)]
 pub struct Decoder {
-    /// Number of words that the request still lacks. 0 at the start of a request.
+    /// Number of arguments still to be parsed in the current request, or 0 between requests.
     left: usize,
-    /// The length of the word at `at`, if only a part of it has arrived.
+    /// The declared length of the argument at offset `at`, if it has only partly arrived.
     announced: Option<usize>,
-    /// The position up to which the request is parsed.
+    /// The byte offset up to which the current request has been parsed.
     at: usize,
     ranges: Vec<Range>,
-    /// The words of an inline request, without quotes and escapes.
+    /// The arguments of an inline request, after removing quotes and resolving escapes.
     line: Vec<u8>,
 }
 
@@ -153,24 +159,26 @@ impl Decoder {
         Ok(Decoded::Request(std::mem::take(&mut self.at)))
     }
 
-    /// The words of the request that was parsed last, at the beginning of `bytes`.
+    /// Returns the arguments of the most recently parsed request, which must be at the start of
+    /// `bytes`.
     #[inline]
     pub fn args<'a>(&'a self, bytes: &'a [u8]) -> Args<'a> {
         let bytes = if self.line.is_empty() { bytes } else { &self.line };
         Args::new(bytes, &self.ranges)
     }
 
-    /// The positions of the words of the request that was parsed last.
+    /// Returns the offset and length of each argument in the most recently parsed request.
     pub(super) fn ranges(&self) -> &[Range] {
         &self.ranges
     }
 
-    /// Whether the request that was parsed last is an inline request.
+    /// Returns whether the most recently parsed request was an inline request.
     pub(super) fn is_line(&self) -> bool {
         !self.line.is_empty()
     }
 
-    /// Discards an incomplete request: the next bytes begin with a new one.
+    /// Discards any partially parsed request, so that the next input is treated as the start of a
+    /// new one.
     pub fn restart(&mut self) {
         self.left = 0;
         self.announced = None;
@@ -178,19 +186,20 @@ impl Decoder {
         self.reset();
     }
 
-    /// The minimum length of the incomplete request in bytes, if it has announced a word.
+    /// Returns a lower bound on the incomplete request's length in bytes, if the length of its
+    /// pending argument is known.
     pub fn expected(&self) -> Option<usize> {
         self.announced.map(|length| self.at + length + 2)
     }
 
-    /// Frees memory that only an unusually large request needed.
+    /// Clears the parsed arguments and releases excess capacity left by an unusually large request.
     fn reset(&mut self) {
         self.ranges.clear();
         self.ranges.shrink_to(RANGES_KEPT);
         self.line.clear();
     }
 
-    /// Parses the number of words.
+    /// Parses the array header that holds the argument count. Returns `false` if it is incomplete.
     fn begin(&mut self, bytes: &[u8], limits: &Limits) -> Result<bool, ProtocolError> {
         let (count, line_length) = match line_at(bytes, 1) {
             Line::Number { number, length } => (number, length),
@@ -276,11 +285,11 @@ impl Decoder {
     }
 }
 
-/// A line that should hold a count or a length.
+/// The result of parsing a header line that should contain a count or a length.
 enum Line {
     Number {
         number: i64,
-        /// Bytes, without the end of the line.
+        /// Length of the number's text in bytes, excluding the CRLF.
         length: usize,
     },
     Incomplete,
@@ -288,12 +297,12 @@ enum Line {
     TooLong,
 }
 
-/// The line that begins at `start`.
+/// Parses the count or length on the header line at offset `start`.
 #[inline(always)]
 fn line_at(bytes: &[u8], start: usize) -> Line {
     let digit = |byte: u8| i64::from(byte - b'0');
     let rest = bytes.get(start..).unwrap_or_default();
-    // Most of these lines have one or two digits.
+    // Fast path: most counts and lengths have only one or two digits.
     let (number, length) = match *rest {
         [ones @ b'0'..=b'9', b'\r', _, ..] => (digit(ones), 1),
         [tens @ b'0'..=b'9', ones @ b'0'..=b'9', b'\r', _, ..] => {
@@ -304,7 +313,7 @@ fn line_at(bytes: &[u8], start: usize) -> Line {
     Line::Number { number, length }
 }
 
-/// As [`line_at`], for a line of any length at the beginning of `rest`.
+/// Parses a header line of any length at the start of `rest`. This is the slow path of [`line_at`].
 #[inline(always)]
 fn any_line(rest: &[u8]) -> Line {
     let short = rest.iter().take(8).position(|byte| *byte == b'\r');

@@ -1,20 +1,21 @@
-//! A request that another thread reads, if possible from the buffer in which it was received.
+//! Hands a request to another thread, sharing the receive buffer instead of copying it where
+//! possible.
 
 use std::sync::Arc;
 
 use super::args::{Args, OwnedRequest, Range};
 
-/// The words of a request, for another thread.
+/// A request's arguments in a form that can be sent to another thread.
 pub struct SharedRequest {
     buffer: Arc<Vec<u8>>,
-    /// The position in `buffer` from which `ranges` count.
+    /// The offset in `buffer` to which `ranges` are relative.
     start: usize,
     ranges: Vec<Range>,
 }
 
 impl SharedRequest {
-    /// Shares `received` if the words fill more than half of it, and copies them otherwise. So the request
-    /// never keeps much more memory than it needs.
+    /// Shares the `received` buffer if the arguments fill more than half of it, and copies them
+    /// otherwise, so that a small request never pins a large buffer.
     pub fn new(args: Args<'_>, received: Option<&Arc<Vec<u8>>>) -> SharedRequest {
         let (bytes, ranges) = args.parts();
         if let Some(buffer) = received

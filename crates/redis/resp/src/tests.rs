@@ -1,4 +1,5 @@
-//! Tests of requests and replies: whole and in pieces, what is refused, and that no bytes do harm.
+//! Tests the encoding and parsing of requests and replies, including fragmented, invalid and random
+//! input.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -11,7 +12,8 @@ const LIMITS: Limits =
 
 type Words = Vec<Vec<u8>>;
 
-/// The requests in `bytes`, shown all at once, and how it ended.
+/// Parses `bytes` as a single chunk. Returns the requests, and either the number of bytes consumed
+/// or the error.
 fn whole(bytes: &[u8], limits: &Limits) -> (Vec<Words>, Result<usize, ProtocolError>) {
     let mut decoder = Decoder::default();
     let mut found = Vec::new();
@@ -29,7 +31,7 @@ fn whole(bytes: &[u8], limits: &Limits) -> (Vec<Words>, Result<usize, ProtocolEr
     }
 }
 
-/// The same, shown in pieces of the given lengths, through [`Ahead`].
+/// Parses `bytes` through [`Ahead`], feeding it chunks of the given lengths.
 fn in_pieces(
     bytes: &[u8],
     pieces: &[usize],
@@ -86,8 +88,8 @@ fn requests_of_both_kinds_are_understood() {
     assert_eq!(used, Ok(bytes.len()));
 }
 
-/// The client chooses the session id in the greeting, so a web page that a browser loads can put
-/// commands there.
+/// The client chooses the session ID in a TLS ClientHello, so a malicious web page could make a
+/// browser embed commands in it.
 #[test]
 fn the_greeting_of_tls_is_no_command() {
     let head = [0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3];
@@ -206,7 +208,7 @@ proptest! {
     }
 }
 
-// --- replies, as a client reads them ---
+// Tests of client-side reply parsing.
 
 fn replies<'p>(pieces: impl IntoIterator<Item = &'p [u8]>) -> Result<Vec<Value>, ReplyError> {
     let mut decoder = ReplyDecoder::default();
@@ -317,7 +319,7 @@ fn write(value: &Value, reply: &mut Reply<'_>) {
             reply.map(pairs.len());
             write_pairs(pairs, reply);
         }
-        // The server has no use for these yet.
+        // Encode the remaining types by hand instead of through the server's encoder.
         Value::BigNumber(digits) => write_line(format!("({digits}"), reply),
         Value::Push { kind, data } => {
             write_line(format!(">{}", data.len() + 1), reply);
@@ -350,7 +352,7 @@ fn write_line(line: String, reply: &mut Reply<'_>) {
     reply.buffer().extend_from_slice(b"\r\n");
 }
 
-/// The reply at the beginning of `bytes`, read part by part.
+/// Parses the reply at the start of `bytes` token by token.
 fn by_parts(bytes: &mut &[u8]) -> Option<Value> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     Some(match Part::take(bytes)? {
@@ -378,7 +380,7 @@ fn many_by_parts(count: usize, bytes: &mut &[u8]) -> Option<Vec<Value>> {
     (0..count).map(|_| by_parts(bytes)).collect()
 }
 
-/// Whether a reply contains types that no command returns.
+/// Returns whether a reply contains push messages or attributes, which no command returns.
 fn has_others(value: &Value) -> bool {
     match value {
         Value::Push { .. } | Value::Attribute { .. } => true,

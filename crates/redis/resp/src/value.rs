@@ -1,39 +1,39 @@
-//! Parsed replies.
+//! The owned representation of a parsed reply.
 
 use std::fmt;
 
-/// A reply.
+/// A parsed RESP reply.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Value {
-    /// Null: `_`, or in RESP2 a string or an array of length -1.
+    /// A null, encoded as `_` in RESP3 and as a string or array of length -1 in RESP2.
     #[default]
     Null,
-    /// A short text, such as `OK`.
+    /// A simple string, such as `OK`.
     Simple(String),
     Error(ErrorReply),
     Integer(i64),
     /// A bulk string.
     Bulk(Vec<u8>),
     Array(Vec<Value>),
-    /// Pairs of key and value, in the order of the reply.
+    /// A map's key-value pairs, in the order they were received.
     Map(Vec<(Value, Value)>),
-    /// The elements in the order of the reply.
+    /// A set's elements, in the order they were received.
     Set(Vec<Value>),
     Double(f64),
     Boolean(bool),
-    /// The digits of an integer of any length.
+    /// The decimal digits of an arbitrary-precision integer.
     BigNumber(String),
-    /// Text for people.
+    /// Human-readable text that is meant to be displayed without escaping.
     Verbatim {
-        /// `txt` or `mkd`.
+        /// The text format: `txt` for plain text or `mkd` for Markdown.
         format: String,
         text: String,
     },
     /// A push message, which is not the reply to a command.
     Push {
-        /// The kind, such as `message` or `invalidate`.
+        /// The kind of push message, such as `message` or `invalidate`.
         kind: String,
-        /// The elements after the kind.
+        /// The payload elements that follow the message kind.
         data: Vec<Value>,
     },
     /// A reply with attributes.
@@ -44,27 +44,27 @@ pub enum Value {
 }
 
 impl Value {
-    /// Whether this is the reply `OK`.
+    /// Returns whether this is the simple string `OK`.
     pub fn is_ok(&self) -> bool {
         matches!(self, Value::Simple(text) if text == "OK")
     }
 
-    /// The elements of an array. Empty for another value.
+    /// Returns the elements of an array, or an empty slice for any other type.
     pub fn elements(&self) -> &[Value] {
         if let Value::Array(elements) = self { elements } else { &[] }
     }
 
-    /// The bytes of a bulk string.
+    /// Returns the contents of a bulk string, or `None` for any other type.
     pub fn bytes(&self) -> Option<&[u8]> {
         if let Value::Bulk(bytes) = self { Some(bytes) } else { None }
     }
 
-    /// The text of a bulk string in UTF-8.
+    /// Returns the contents of a bulk string if they are valid UTF-8.
     pub fn text(&self) -> Option<&str> {
         str::from_utf8(self.bytes()?).ok()
     }
 
-    /// The value of `name` in an array of names and values. Null if it is missing.
+    /// Looks up `name` in an array of alternating names and values. Returns null if it is absent.
     pub fn field(&self, name: &str) -> &Value {
         let pair = self.elements().chunks_exact(2).find(|pair| pair[0].text() == Some(name));
         pair.map_or(&Value::Null, |pair| &pair[1])
@@ -80,12 +80,12 @@ impl ErrorReply {
         ErrorReply(text.into())
     }
 
-    /// The first word, such as `ERR` or `MOVED`.
+    /// Returns the error code, such as `ERR` or `MOVED`.
     pub fn code(&self) -> &str {
         self.0.split_once(' ').map_or(self.0.as_str(), |(code, _)| code)
     }
 
-    /// The text after the code.
+    /// Returns the message that follows the error code, if any.
     pub fn details(&self) -> Option<&str> {
         self.0.split_once(' ').map(|(_, details)| details)
     }

@@ -1,4 +1,5 @@
-//! Append-only files of Redis: the manifest that lists them, and the commands in them.
+//! Reads Redis append-only files (AOF): both the manifest that lists them and the commands they
+//! contain.
 //!
 //! ```text
 //!  appendonlydir/appendonly.aof.manifest
@@ -7,7 +8,7 @@
 //!    file appendonly.aof.4.incr.aof seq 4 type h      replaced by the base: ignored
 //! ```
 //!
-//! Releases before 7.0 have one file, which may begin with an RDB file.
+//! Releases before Redis 7.0 use a single file, which may start with an RDB preamble.
 
 use std::io::{self, BufRead, Read};
 
@@ -17,13 +18,13 @@ use crate::integer;
 
 /// Longest header line of a command, in bytes.
 const MAX_LINE_LENGTH: u64 = 64 << 10;
-/// Number of bytes of an argument that are allocated before they were read.
+/// Maximum number of bytes preallocated for an argument before its contents have been read.
 const FIRST_CAPACITY: u64 = 1 << 20;
 /// Approximate memory overhead of an argument in the server, in bytes.
 const ARGUMENT_OVERHEAD: u64 = 32;
 
-/// The names of the files in a manifest, in the order in which they are loaded. `None` if the manifest is
-/// malformed, or names a file outside its directory.
+/// Returns the file names in an AOF manifest, in load order. Returns `None` if the manifest is
+/// malformed or names a file outside its directory.
 pub fn files_of_manifest(text: &str) -> Option<Vec<String>> {
     let mut base = Vec::new();
     let mut later = Vec::new();
@@ -53,7 +54,7 @@ pub fn files_of_manifest(text: &str) -> Option<Vec<String>> {
         .then(|| base.into_iter().chain(later.into_iter().map(|(_, name)| name)).collect())
 }
 
-/// Why the rest of a file cannot be read.
+/// An error that prevents reading the rest of an append-only file.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandsError {
     /// The file ends within a command or a transaction that begins at `offset`.
@@ -67,42 +68,44 @@ pub enum CommandsError {
     Io(#[from] io::Error),
 }
 
-/// Reads commands.
+/// Reads commands and whole transactions from an append-only file.
 pub struct Commands<R> {
     from: R,
     offset: u64,
-    /// Where the current transaction begins.
+    /// The file offset of the `MULTI` that opened the current transaction, if any.
     transaction: Option<u64>,
     /// Maximum memory for a command or a transaction, in bytes.
     memory: u64,
 }
 
 impl<R: BufRead> Commands<R> {
-    /// Reads from `offset` of a file on.
+    /// Creates a reader over `from`, which is already positioned at `offset` in the file.
     pub fn new(from: R, offset: u64) -> Commands<R> {
         Commands { from, offset, transaction: None, memory: u64::MAX }
     }
 
-    /// Refuses a command or a transaction that needs more than `memory` bytes, before reading it.
+    /// Sets a memory limit. A command or transaction that needs more than `memory` bytes is
+    /// rejected before it is read in full.
     pub fn within(self, memory: u64) -> Commands<R> {
         Commands { memory, ..self }
     }
 
-    /// What the commands are read from.
+    /// Returns the underlying reader.
     pub fn source(&mut self) -> &mut R {
         &mut self.from
     }
 
-    /// Number of bytes before the next command.
+    /// Returns the file offset of the next command.
     pub fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// Appends the next command to `out` as it is in the file, or a whole transaction. Returns the number of
-    /// commands; 0 at the end.
+    /// Appends the next command, or a whole transaction, to `out` in its RESP encoding. Returns the
+    /// number of commands read, which is 0 at the end of the file.
     ///
     /// # Errors
-    /// [`CommandsError`]. Nothing can be read after it.
+    /// Returns a [`CommandsError`] if the command cannot be read. The reader is unusable
+    /// afterwards.
     pub fn read(&mut self, out: &mut Vec<u8>) -> Result<u64, CommandsError> {
         let mut commands = 0;
         let start = out.len();
@@ -142,7 +145,7 @@ impl<R: BufRead> Commands<R> {
         }
     }
 
-    /// Appends a command and returns its name. `None` at the end of the file.
+    /// Appends the next command to `out` and returns its name, or `None` at the end of the file.
     fn command(
         &mut self,
         out: &mut Vec<u8>,
@@ -156,9 +159,10 @@ impl<R: BufRead> Commands<R> {
             self.line(&mut line)?;
             match line.first() {
                 None => return Ok(None),
-                // A time stamp.
+                // Skip timestamp annotations.
                 Some(b'#') if line.ends_with(b"\n") => line.clear(),
-                // A power cut may leave zeros.
+                // Zero bytes count as truncation, because a power failure can leave them at the end
+                // of the file.
                 Some(b'*' | b'#' | 0) if !line.ends_with(b"\r\n") => return Err(truncated),
                 Some(b'*') => break,
                 Some(_) => return Err(corrupt()),
@@ -208,7 +212,8 @@ impl<R: BufRead> Commands<R> {
     }
 }
 
-/// The number in the rest of a header line. The server parses it again, and must agree.
+/// Parses the number in a header line. The server parses the line again later, so both must accept
+/// the same numbers.
 fn number(text: &[u8], most: usize) -> Option<u64> {
     let number = integer::parse_i64(text.strip_suffix(b"\r\n")?)?;
     u64::try_from(number).ok().filter(|number| *number <= most as u64)
@@ -222,7 +227,8 @@ mod tests {
     const MULTI: &str = "*1\r\n$5\r\nMULTI\r\n";
     const EXEC: &str = "*1\r\n$4\r\nEXEC\r\n";
 
-    /// The bytes of all commands, their number, and the error at the end.
+    /// Reads a whole file. Returns the concatenated commands, their count, and the error that
+    /// stopped reading, if any.
     fn read(file: &str) -> (String, u64, Option<String>) {
         let mut commands = Commands::new(file.as_bytes(), 0);
         let mut out = Vec::new();

@@ -1,4 +1,5 @@
-//! `BITFIELD`: integers of any width at any bit of a value.
+//! Implements `BITFIELD`, which reads and writes integers of arbitrary width at arbitrary bit
+//! offsets in a string.
 //!
 //! ```text
 //!  byte      0         1         2
@@ -6,24 +7,24 @@
 //! ```
 //!
 //! The integers are signed (`i1` to `i64`, two's complement) or unsigned (`u1` to `u63`). An offset
-//! counts bits, or with a `#` before it, whole integers of the type.
+//! is in bits or, if prefixed with `#`, in multiples of the type's width.
 
 use std::ops::Range;
 
 use super::integer::{self, NotAnInteger};
 
-/// Why the arguments of `BITFIELD` are refused.
+/// An error in the arguments of `BITFIELD`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BitfieldError {
     /// An unknown subcommand, or missing arguments.
     #[error("syntax error")]
     Syntax,
-    /// An unknown type.
+    /// The integer type is not one of `i1` to `i64` or `u1` to `u63`.
     #[error(
         "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
     )]
     Type,
-    /// The offset is not an integer, negative, or beyond the maximum length of a value.
+    /// The offset is negative, is not an integer, or exceeds the maximum length of a value.
     #[error("bit offset is not an integer or out of range")]
     Offset,
     /// The value or the increment is not an integer.
@@ -32,38 +33,38 @@ pub enum BitfieldError {
     /// An unknown overflow behaviour.
     #[error("Invalid OVERFLOW type specified")]
     Overflow,
-    /// `BITFIELD_RO` with a subcommand that writes.
+    /// `BITFIELD_RO` was given a subcommand that writes.
     #[error("BITFIELD_RO only supports the GET subcommand")]
     ReadOnly,
 }
 
-/// Whether an integer has a sign.
+/// Whether a bitfield integer is signed or unsigned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sign {
     Signed,
     Unsigned,
 }
 
-/// The type of an integer.
+/// The signedness and bit width of a bitfield integer, such as `i16` or `u8`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Type {
     sign: Sign,
     bits: u32,
 }
 
-/// What happens to a result that does not fit.
+/// How to handle a result that does not fit in the integer type.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Overflow {
-    /// Cuts off the higher bits.
+    /// Wraps around by discarding the high bits.
     #[default]
     Wrap,
-    /// Takes the nearest integer that fits.
+    /// Clamps the result to the range of the type.
     Saturate,
-    /// Writes nothing.
+    /// Skips the write and leaves the integer unchanged.
     Fail,
 }
 
-/// What a subcommand does.
+/// The action performed by a `BITFIELD` subcommand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Returns the integer.
@@ -74,23 +75,24 @@ pub enum Action {
     Increment(i64, Overflow),
 }
 
-/// A subcommand on one integer.
+/// A parsed `BITFIELD` subcommand, which operates on one integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Step {
     pub action: Action,
     pub kind: Type,
-    /// The first bit of the integer.
+    /// The bit offset at which the integer starts.
     pub offset: u64,
 }
 
 impl Step {
-    /// The bytes that contain the integer.
+    /// Returns the range of bytes that contain the integer.
     pub fn bytes(&self) -> Range<usize> {
         let behind = self.offset + u64::from(self.kind.bits);
         (self.offset / 8) as usize..behind.div_ceil(8) as usize
     }
 
-    /// The same subcommand for a part of the value that begins with [`bytes`](Step::bytes).
+    /// Returns this subcommand with its offset made relative to the start of
+    /// [`bytes`](Step::bytes), so that it can be applied to just that slice.
     pub fn on_its_bytes(self) -> Step {
         Step { offset: self.offset % 8, ..self }
     }
@@ -99,16 +101,18 @@ impl Step {
 /// Which subcommands are allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// All: `BITFIELD`.
+    /// All subcommands are allowed, as in `BITFIELD`.
     ReadWrite,
-    /// `GET` and `OVERFLOW`: `BITFIELD_RO`.
+    /// Only `GET` and `OVERFLOW` are allowed, as in `BITFIELD_RO`.
     ReadOnly,
 }
 
-/// Parses the arguments after the key. Each offset must be in a value of `longest` bytes.
+/// Parses the `BITFIELD` arguments that follow the key. Each offset must fall within the first
+/// `longest` bytes.
 ///
 /// # Errors
-/// The first invalid argument. If all are valid, a write that `access` does not allow.
+/// Fails on the first invalid argument. If all are valid, fails if a subcommand writes and `access`
+/// is read-only.
 pub fn parse<A: AsRef<[u8]>>(
     arguments: &[A],
     longest: usize,
@@ -176,7 +180,7 @@ fn parse_overflow(name: &[u8]) -> Result<Overflow, BitfieldError> {
     }
 }
 
-/// Whether any subcommand may write.
+/// Returns whether any of the subcommands may modify the value.
 pub fn writes(steps: &[Step]) -> bool {
     steps.iter().any(|step| step.action != Action::Get)
 }
@@ -186,18 +190,18 @@ pub fn writes(steps: &[Step]) -> bool {
 pub struct Outcome {
     /// The result of each subcommand; `None` if it failed.
     pub replies: Vec<Option<i64>>,
-    /// Whether the value has to be stored.
+    /// Whether the value changed and must be written back.
     pub change: Change,
 }
 
-/// Whether a value has to be stored.
+/// Whether a `BITFIELD` command changed the value, which must then be written back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     None,
     Changed,
 }
 
-/// Runs subcommands of which none [`writes`].
+/// Runs read-only subcommands, that is, a list for which [`writes`] returns `false`.
 pub fn read(value: &[u8], steps: &[Step]) -> Vec<Option<i64>> {
     steps.iter().map(|step| Some(step.kind.load(value, step.offset))).collect()
 }
@@ -236,10 +240,10 @@ pub fn apply(value: &mut Vec<u8>, steps: &[Step]) -> Outcome {
 }
 
 impl Type {
-    /// Parses the name of a type.
+    /// Parses an integer type name such as `i16` or `u8`.
     ///
     /// # Errors
-    /// [`BitfieldError::Type`].
+    /// Returns [`BitfieldError::Type`] if the name or width is invalid.
     pub fn parse(name: &[u8]) -> Result<Type, BitfieldError> {
         let (sign, bits, most) = match name {
             [b'i', bits @ ..] => (Sign::Signed, bits, 64),
@@ -266,9 +270,10 @@ impl Type {
         }
     }
 
-    /// The number that `SET` means, as in Redis. A negative number for an unsigned integer is a
-    /// huge positive one. So is a number for a signed integer if its distance from the largest one
-    /// does not fit in 64 bits: `OVERFLOW SAT SET i8 0 -9223372036854775808` sets 127.
+    /// Widens the argument of `SET` the way Redis interprets it. For an unsigned type, a negative
+    /// number becomes a huge positive one. The same happens for a signed type if the distance to
+    /// the type's maximum overflows 64 bits, so `OVERFLOW SAT SET i8 0 -9223372036854775808`
+    /// stores 127.
     fn widen(self, number: i64) -> i128 {
         let distance = self.largest() - i128::from(number);
         match self.sign {
@@ -277,7 +282,8 @@ impl Type {
         }
     }
 
-    /// The integer to write for a result. `None` if nothing is written.
+    /// Applies the overflow policy to `result`. Returns the integer to store, or `None` if the
+    /// write is skipped.
     fn fit(self, result: i128, overflow: Overflow) -> Option<i64> {
         let fits = (self.smallest()..=self.largest()).contains(&result);
         match overflow {
@@ -288,7 +294,7 @@ impl Type {
         }
     }
 
-    /// The integer in the lowest bits.
+    /// Interprets the low bits of `bits` as an integer of this type.
     fn truncate(self, bits: u64) -> i64 {
         let above = 64 - self.bits;
         match self.sign {
@@ -313,13 +319,14 @@ impl Type {
         value[start..start + held].copy_from_slice(&bytes[..held]);
     }
 
-    /// Number of bits in the [`window`] after the integer.
+    /// Returns the number of bits that follow the integer in its [`window`].
     fn below(self, offset: u64) -> u32 {
         u128::BITS - (offset % 8) as u32 - self.bits
     }
 }
 
-/// Sixteen bytes, beginning with the one that contains `offset`. Bytes after the end are zeros.
+/// Reads 16 bytes starting at the byte that contains bit `offset`, padding with zeros past the end
+/// of the value.
 fn window(value: &[u8], offset: u64) -> u128 {
     let mut bytes = [0; 16];
     let rest = usize::try_from(offset / 8).ok().and_then(|start| value.get(start..)).unwrap_or(&[]);

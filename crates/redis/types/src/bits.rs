@@ -1,12 +1,12 @@
-//! Bits of a value: `GETBIT`, `SETBIT`, `BITCOUNT`, `BITPOS` and `BITOP`.
+//! Bit operations on strings: `GETBIT`, `SETBIT`, `BITCOUNT`, `BITPOS` and `BITOP`.
 //!
 //! ```text
 //!  byte      0                1
 //!  bit   0 1 2 3 4 5 6 7  8 9 …          bit 0 is the highest of the first byte
 //! ```
 //!
-//! Bits after the end of a value are clear. Long values are processed in words of 64 bits, or in
-//! loops that the compiler vectorizes. The module `span` has `BITCOUNT` and `BITPOS`.
+//! Bits past the end of a value read as zero. Long values are processed in 64-bit words or in loops
+//! that the compiler vectorizes. `BITCOUNT` and `BITPOS` are implemented in the `span` submodule.
 
 mod span;
 
@@ -27,7 +27,7 @@ impl Bit {
         if number == 0 { Bit::Clear } else { Bit::Set }
     }
 
-    /// The bit as commands return it.
+    /// Returns the bit as the integer 0 or 1, for use in a reply.
     pub fn to_i64(self) -> i64 {
         match self {
             Bit::Clear => 0,
@@ -36,10 +36,10 @@ impl Bit {
     }
 }
 
-/// Why an argument of a command on bits is refused.
+/// An invalid argument to a bit command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BitError {
-    /// The offset is not an integer, negative, or beyond the maximum length of a value.
+    /// The offset is negative, is not an integer, or exceeds the maximum length of a value.
     #[error("bit offset is not an integer or out of range")]
     Offset,
     /// The bit for `SETBIT` is neither 0 nor 1.
@@ -53,11 +53,11 @@ pub enum BitError {
     Sought,
 }
 
-/// Parses the offset of a bit, which must be in a value of `longest` bytes. With 512 MiB, the last
-/// offset is 2^32 - 1.
+/// Parses a bit offset, which must fall within the first `longest` bytes. With a limit of 512 MiB,
+/// the largest offset is 2^32 - 1.
 ///
 /// # Errors
-/// [`BitError::Offset`].
+/// Returns [`BitError::Offset`] if the text is not an integer in that range.
 pub fn parse_offset(text: &[u8], longest: usize) -> Result<u64, BitError> {
     let offset = integer::parse_i64(text).and_then(|offset| u64::try_from(offset).ok());
     offset.filter(|offset| offset >> 3 < longest as u64).ok_or(BitError::Offset)
@@ -66,7 +66,7 @@ pub fn parse_offset(text: &[u8], longest: usize) -> Result<u64, BitError> {
 /// Parses the bit that `SETBIT` writes.
 ///
 /// # Errors
-/// [`BitError::Value`].
+/// Returns [`BitError::Value`] unless the text is `0` or `1`.
 pub fn parse_bit(text: &[u8]) -> Result<Bit, BitError> {
     match text {
         b"0" => Ok(Bit::Clear),
@@ -78,7 +78,8 @@ pub fn parse_bit(text: &[u8]) -> Result<Bit, BitError> {
 /// Parses the bit that `BITPOS` searches for.
 ///
 /// # Errors
-/// [`BitError::NotAnInteger`] or [`BitError::Sought`].
+/// Returns [`BitError::NotAnInteger`] for a non-integer, and [`BitError::Sought`] for an integer
+/// other than 0 or 1.
 pub fn parse_sought(text: &[u8]) -> Result<Bit, BitError> {
     match integer::parse_i64(text) {
         Some(0) => Ok(Bit::Clear),
@@ -88,14 +89,14 @@ pub fn parse_sought(text: &[u8]) -> Result<Bit, BitError> {
     }
 }
 
-/// The bit at `offset`.
+/// Returns the bit at `offset`. Bits past the end of the value are clear.
 pub fn get(value: &[u8], offset: u64) -> Bit {
     let byte = usize::try_from(offset >> 3).ok().and_then(|place| value.get(place));
     byte.map_or(Bit::Clear, |byte| Bit::of(byte & mask(offset)))
 }
 
-/// Writes a bit and returns the old one. If the value is too short, it grows by clear bits.
-/// [`parse_offset`] limits the offset.
+/// Writes a bit and returns its previous state, zero-extending the value if necessary. The offset
+/// must have been validated by [`parse_offset`].
 pub fn set(value: &mut Vec<u8>, offset: u64, bit: Bit) -> Bit {
     let place = (offset >> 3) as usize;
     if value.len() <= place {
@@ -113,28 +114,28 @@ fn mask(offset: u64) -> u8 {
     0x80 >> (offset & 7)
 }
 
-/// The operations of `BITOP`: which bits of the result are set. The last four are from Redis 8.2.
+/// A `BITOP` operation. `DIFF`, `DIFF1`, `ANDOR` and `ONE` were introduced in Redis 8.2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Those set in all sources.
+    /// Sets the bits that are set in all sources.
     And,
-    /// Those set in any source.
+    /// Sets the bits that are set in at least one source.
     Or,
-    /// Those set in an odd number of sources.
+    /// Sets the bits that are set in an odd number of sources.
     Xor,
-    /// Those clear in the only source.
+    /// Inverts the bits of the single source.
     Not,
-    /// Those set in the first source and in no other.
+    /// Sets the bits that are set in the first source and in no other.
     Diff,
-    /// Those clear in the first source and set in any other.
+    /// Sets the bits that are clear in the first source and set in at least one other.
     Diff1,
-    /// Those set in the first source and in any other.
+    /// Sets the bits that are set in the first source and in at least one other.
     AndOr,
-    /// Those set in exactly one source.
+    /// Sets the bits that are set in exactly one source.
     One,
 }
 
-/// Why `BITOP` is refused.
+/// An error in the arguments of `BITOP`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OperationError {
     /// An unknown operation.
@@ -149,10 +150,10 @@ pub enum OperationError {
 }
 
 impl Operation {
-    /// Parses the name of an operation, and checks the number of sources.
+    /// Parses an operation name and validates the number of sources.
     ///
     /// # Errors
-    /// If the operation is unknown, or needs another number of sources.
+    /// Fails if the operation is unknown or requires a different number of sources.
     pub fn parse(name: &[u8], sources: usize) -> Result<Operation, OperationError> {
         let operation = match name.to_ascii_lowercase().as_slice() {
             b"and" => Operation::And,
@@ -174,14 +175,16 @@ impl Operation {
         }
     }
 
-    /// The operands that matter: up to two of those that are the same. So a short request with a
-    /// million times the same long string takes no longer than one with a few.
+    /// Removes repeated operands that cannot affect the result, keeping at most two copies of each.
+    /// A request that names the same long string a million times then takes no longer than one that
+    /// names it a few times.
     pub fn without_repetitions(self, operands: &[usize]) -> Vec<usize> {
         let mut counts = HashMap::new();
         let mut seen = HashMap::new();
         operands.iter().for_each(|operand| *counts.entry(*operand).or_insert(0) += 1);
         let matters = |operand: &usize| {
-            // Two of the same cancel each other out, but determine the length of the result.
+            // Under XOR, two identical operands cancel out, but they still determine the length of
+            // the result.
             let most = if self == Operation::Xor { 2 - counts[operand] % 2 } else { 2 };
             let seen = seen.entry(*operand).or_insert(0);
             *seen += 1;
@@ -191,11 +194,12 @@ impl Operation {
     }
 }
 
-/// Bytes of the result that are computed at a time, so that they stay in the CPU cache.
+/// Number of result bytes computed at a time, chosen so that they stay in the CPU cache.
 const BLOCK: usize = 4096;
 
-/// Combines the sources bit by bit. The result is as long as the longest source, and the others are
-/// extended by clear bits. If the result is empty, the destination must be removed.
+/// Applies a bitwise operation to the sources. The result is as long as the longest source, and
+/// shorter sources are padded with zeros. If the result is empty, the caller must delete the
+/// destination key.
 ///
 /// The number of sources must be one that [`Operation::parse`] accepts.
 pub fn combine(operation: Operation, sources: &[&[u8]]) -> Vec<u8> {
@@ -212,7 +216,8 @@ pub fn combine(operation: Operation, sources: &[&[u8]]) -> Vec<u8> {
     result
 }
 
-/// Writes the combination of parts into `block`, which contains zeros. No part is longer than it.
+/// Computes one block of the result from the corresponding source slices. `block` must be zeroed
+/// and at least as long as each slice.
 fn combine_block<'a>(
     operation: Operation,
     block: &mut [u8],

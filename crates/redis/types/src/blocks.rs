@@ -1,4 +1,10 @@
-//! Blocks: short neighbouring [elements](crate::elements) of one part share a record.
+//! Packs short, adjacent [elements](crate::elements) of a collection into shared records called
+//! blocks.
+//!
+//! Every record has a fixed overhead, which dominates when elements are only a few bytes long.
+//! Neighbouring short elements in the same part of a collection therefore share a block, while a
+//! long element is stored as a standalone record. Blocks are kept small because changing one
+//! element rewrites its whole block.
 //!
 //! ```text
 //!  elements   a b c d e f   G            h i j k     G is long
@@ -6,17 +12,21 @@
 //!             a b c │ d e f │ value of G │ h i j k
 //! ```
 //!
-//! | file | idea |
+//! In this example, a lookup of `e` finds the last record whose key is not greater than `e`, which
+//! is the block with key `d`, and then searches within that block.
+//!
+//! | module | purpose |
 //! |---|---|
-//! | `format` | the bytes of a block |
-//! | `pack` | which elements go into which block |
-//! | `edit` | the records that replace a block after a change |
-//! | `unpack` | the elements of a store, for readers without uncommitted changes |
+//! | `format` | the binary layout of a block |
+//! | `pack` | distributes the elements of a new collection over blocks |
+//! | `edit` | computes the records that replace a block after a change |
+//! | `unpack` | reads elements from the store, for readers that have no uncommitted changes |
 //!
 //! # Invariants
-//! - The key of a block is at most that of its first element, and greater than all earlier elements.
-//!   So an element is in the last record whose key is at most its own.
-//! - A single element has its own key and value. Any element may be single.
+//! - A block's key is no greater than the key of its first element, and greater than the keys of
+//!   all earlier elements. An element is therefore always in the last record whose key is no
+//!   greater than its own.
+//! - A standalone record has its element's own key and value. Any element may be stored this way.
 //! - No block is empty.
 
 mod edit;
@@ -36,15 +46,17 @@ pub use self::unpack::{each_element, elements_in, find};
 pub use self::writer::{RecordSink, emit_into, write_collection};
 use crate::elements::{ElementRef, Part, suffix};
 
-/// Maximum length of the suffix and the value of an element in a block, in bytes.
+/// Maximum combined length in bytes of the key suffix and value of an element stored in a block.
 pub const LONGEST_ITEM: usize = u8::MAX as usize;
-/// Shorter suffixes are those of owners and states, which change more often than their neighbours.
+/// Minimum key suffix length in bytes for an element in a block. Shorter suffixes belong to owner
+/// and state records, which change more often than their neighbours.
 const SHORTEST_SUFFIX: usize = 8;
 /// Maximum length of a block, in bytes.
 pub const LONGEST: usize = 640;
-/// The same where one command changes up to three blocks.
+/// Maximum block length in bytes for parts where a single command may rewrite up to three blocks.
 const LONGEST_OF_SEVERAL: usize = 384;
-/// The same for expiring fields: a field that gets a deadline also leaves a long block.
+/// Maximum block length in bytes for expiring hash fields. It is small because giving a field a
+/// deadline also rewrites the large block that the field moves out of.
 const LONGEST_OF_EXPIRING: usize = 256;
 
 #[inline]
@@ -52,13 +64,13 @@ fn is_in(key: &[u8], parts: &[Part]) -> bool {
     parts.iter().any(|part| ElementRef { key, value: &[] }.is_in(*part))
 }
 
-/// Whether the part of this key may have blocks.
+/// Returns whether `key` belongs to a part of a collection that may use blocks.
 #[inline]
 pub fn are_in_part_of(key: &[u8]) -> bool {
     !is_in(key, &[Part::Owner, Part::Chunks, Part::Body, Part::Nodes])
 }
 
-/// Whether the element with this key may be in a block, if it is short.
+/// Returns whether the element with this key may be stored in a block, provided it is short enough.
 #[inline]
 pub fn may_contain(key: &[u8]) -> bool {
     are_in_part_of(key)
@@ -66,13 +78,13 @@ pub fn may_contain(key: &[u8]) -> bool {
         && (!is_in(key, &[Part::Stream]) || crate::stream::is_packable(suffix(key)))
 }
 
-/// Whether a new element goes into a block.
+/// Returns whether a new element should be stored in a block rather than in its own record.
 #[inline]
 pub fn accept(key: &[u8], value: &[u8]) -> bool {
     may_contain(key) && suffix(key).len() + value.len() <= LONGEST_ITEM
 }
 
-/// Maximum length of a block with this element, in bytes.
+/// Returns the maximum length in bytes of a block that holds this element.
 pub fn capacity(key: &[u8], value: &[u8]) -> usize {
     if is_in(key, &[Part::Expiring, Part::Deadlines]) {
         return LONGEST_OF_EXPIRING;
@@ -82,15 +94,18 @@ pub fn capacity(key: &[u8], value: &[u8]) -> usize {
     if changes_alone { LONGEST } else { LONGEST_OF_SEVERAL }
 }
 
-/// Whether the elements of this part arrive in random order.
+/// Returns whether `key` belongs to a part that is ordered by hash, where insertions land at random
+/// positions.
 fn is_hashed(key: &[u8]) -> bool {
     is_in(key, &[Part::Names, Part::Expiring])
 }
 
-/// The effect that stores a single element, or removes a record.
+/// Returns the effect that stores `value` as a standalone element, or removes the record if it is
+/// `None`.
 #[inline]
 pub fn single<'v>(key: &[u8], value: Option<&'v [u8]>) -> Effect<'v> {
-    // The chunks of a body are so short that the index should not keep their keys.
+    // Body chunks are tagged as plain values, because they are too short to justify keeping their
+    // keys in the index.
     let tag = if is_in(key, &[Part::Body]) { ValueTag::PLAIN } else { ValueTag::ELEMENT };
     value.map_or(Effect::Remove, |value| Effect::Set { value, tag, expires_at: None })
 }

@@ -1,4 +1,5 @@
-//! The entries of the catalog, and its stored form. The catalog has the data that belongs to no key.
+//! The entries and storage format of the catalog, which holds the data that belongs to no key:
+//! function libraries and search index definitions.
 //!
 //! ```text
 //!  catalog   "CAT1" │ entry │ entry │ …
@@ -6,7 +7,7 @@
 //!  index     2 │ name │ count │ alias … │ count │ word …
 //! ```
 //!
-//! Counts are variable-length numbers, and each string follows its length.
+//! Counts are varints, and strings are length-prefixed.
 
 use std::collections::BTreeSet;
 
@@ -17,32 +18,33 @@ use crate::integer::parse_i64;
 use crate::packing::{read_bytes, read_length, write_number};
 use crate::rdb::{self, DumpError};
 
-/// Maximum [size](Entry::size) of all entries. A restore keeps them in one value, in base64.
+/// Maximum total [size](Entry::size) of the catalog entries in bytes. A restore has to fit them all
+/// into a single base64-encoded value.
 pub const MAX_BYTES: usize = MAX_VALUE_LENGTH / 2;
 
 const MAGIC: &[u8] = b"CAT1";
 const LIBRARY: u8 = 1;
 const INDEX: u8 = 2;
-/// Maximum bytes that the stored form adds to a string.
+/// Upper bound on the encoding overhead per string, in bytes.
 const OVERHEAD: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entry {
-    /// The code of a library of functions.
+    /// The source code of a function library.
     Library(Vec<u8>),
     Index(IndexEntry),
 }
 
-/// The definition of a search index. Only a server checks its schema.
+/// The definition of a search index. Its schema is not validated until a server loads it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IndexEntry {
     pub name: Vec<u8>,
     pub aliases: BTreeSet<Vec<u8>>,
-    /// The arguments of `FT.CREATE` after the name.
+    /// The arguments of `FT.CREATE` that follow the index name.
     pub words: Vec<Vec<u8>>,
 }
 
-/// What happens to an entry if another one has its name.
+/// What to do when the catalog already contains an entry with the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IfExists {
     Refuse,
@@ -50,7 +52,7 @@ pub enum IfExists {
 }
 
 impl IfExists {
-    /// The policy of `FUNCTION RESTORE` and `FT._RESTORE`.
+    /// Returns the keyword for this policy in `FUNCTION RESTORE` and `FT._RESTORE`.
     pub fn word(self) -> &'static str {
         match self {
             IfExists::Refuse => "APPEND",
@@ -60,7 +62,8 @@ impl IfExists {
 }
 
 impl Entry {
-    /// The name. Libraries and indexes have separate names. Empty if a library has none.
+    /// Returns the entry's name, which is empty if a library does not declare one. Libraries and
+    /// indexes have separate namespaces.
     pub fn name(&self) -> &[u8] {
         match self {
             Entry::Index(index) => &index.name,
@@ -76,7 +79,7 @@ impl Entry {
         matches!(self, Entry::Index(_))
     }
 
-    /// At least the length of its stored form, in bytes.
+    /// Returns an upper bound on the entry's encoded length in bytes.
     pub fn size(&self) -> usize {
         match self {
             Entry::Library(code) => code.len() + OVERHEAD,
@@ -86,7 +89,7 @@ impl Entry {
         }
     }
 
-    /// The command that adds it to a server, or replaces the entry with its name.
+    /// Returns the command that adds this entry to a server, replacing any entry of the same name.
     pub fn command(&self) -> Command {
         match self {
             Entry::Library(code) => cmd("FUNCTION").arg("LOAD").arg("REPLACE").arg(code),
@@ -96,7 +99,7 @@ impl Entry {
 }
 
 impl IndexEntry {
-    /// Its name and its aliases.
+    /// Iterates over the index's aliases and its name.
     pub fn names(&self) -> impl Iterator<Item = &Vec<u8>> {
         self.aliases.iter().chain([&self.name])
     }
@@ -105,13 +108,14 @@ impl IndexEntry {
         self.to_arguments().iter().fold(cmd("FT._RESTORE").arg(if_exists.word()), Command::arg)
     }
 
-    /// `name count alias … word …`, as `FT._DUMP` replies and `FT._RESTORE` expects.
+    /// Serializes the index as its name, alias count, aliases and `FT.CREATE` arguments. `FT._DUMP`
+    /// returns this format and `FT._RESTORE` accepts it.
     pub fn to_arguments(&self) -> Vec<Vec<u8>> {
         let count = self.aliases.len().to_string().into_bytes();
         [&self.name, &count].into_iter().chain(&self.aliases).chain(&self.words).cloned().collect()
     }
 
-    /// `None` if the arguments are malformed.
+    /// Parses the argument list produced by `to_arguments`. Returns `None` if it is malformed.
     pub fn of_arguments<'a>(mut arguments: impl Iterator<Item = &'a [u8]>) -> Option<IndexEntry> {
         let name = arguments.next()?.to_vec();
         let count = usize::try_from(parse_i64(arguments.next()?)?).ok()?;
@@ -120,7 +124,8 @@ impl IndexEntry {
     }
 }
 
-/// The command of a backup that replaces the whole catalog. Clients cannot send it.
+/// Returns the command with which a backup replaces the entire catalog. Clients cannot send this
+/// command.
 pub fn replacing_command(entries: &[Entry]) -> Command {
     cmd("FUNCTION").arg("RESTORE").arg(encode(entries)).arg("FLUSH")
 }
@@ -144,10 +149,11 @@ pub fn encode(entries: &[Entry]) -> Vec<u8> {
     out
 }
 
-/// Reads the stored form. Stores and backups may also have a payload of `FUNCTION DUMP`.
+/// Decodes a stored catalog. A `FUNCTION DUMP` payload is accepted too, because stores and backups
+/// may contain one.
 ///
 /// # Errors
-/// If the bytes are malformed.
+/// Fails if the bytes are malformed.
 pub fn decode(stored: &[u8]) -> Result<Vec<Entry>, DumpError> {
     let Some(mut rest) = stored.strip_prefix(MAGIC) else {
         return rdb::decode_functions(stored, MAX_BYTES);

@@ -1,4 +1,8 @@
-//! Long strings in chunks, so that a command reads and writes only the bytes that it needs.
+//! Stores long strings in chunks, so that a command reads and writes only the bytes that it needs.
+//!
+//! Large chunks keep the number of records low, but make small updates expensive. A chunk may
+//! therefore be as large as a 16 KiB extent, and is split into 512-byte units by the first small
+//! write to it. After that, changing one byte in that range rewrites only one unit.
 //!
 //! ```text
 //!  string   0 … 16383 │ 16384 … │ 16896 … │ zeros │ 20480 … end
@@ -7,11 +11,11 @@
 //! ```
 //!
 //! # Invariants
-//! - A chunk begins at a multiple of [`UNIT`], and crosses no multiple of [`EXTENT`].
-//! - Chunks do not overlap. Bytes that are in no chunk are zeros.
-//! - The string ends with its last chunk, which determines the length.
+//! - A chunk starts at a multiple of [`UNIT`] and never crosses a multiple of [`EXTENT`].
+//! - Chunks do not overlap. Bytes not covered by any chunk read as zeros.
+//! - The end of the last chunk determines the length of the string.
 //!
-//! A string whose bytes shift has [`fragments`] instead.
+//! A string in which insertions shift the following bytes is stored as [`fragments`] instead.
 
 pub mod fragments;
 mod loaded;
@@ -23,15 +27,15 @@ use aryavarth::limits::MAX_VALUE_LENGTH;
 pub use self::loaded::Chunks;
 use super::elements::{Element, ElementRef, position, position_suffix};
 
-/// Length of the chunks that small changes write, in bytes.
+/// Chunk size in bytes used for small writes.
 pub const UNIT: usize = 512;
 /// Length of the chunks of a [sparse](is_sparse) string, in bytes.
 pub const PAGE: usize = 4 << 10;
 /// Maximum length of a chunk, in bytes.
 pub const EXTENT: usize = 16 << 10;
-/// Minimum length of a string that is divided because it is [sparse](is_sparse), in bytes.
+/// Minimum length in bytes at which a string is split into chunks for being [sparse](is_sparse).
 const MIN_SPARSE: usize = 64 << 10;
-/// Maximum number of its chunks: 32 MiB.
+/// Maximum number of non-zero chunks in a sparse string, equivalent to 32 MiB.
 const MAX_SPARSE_CHUNKS: usize = 8192;
 
 /// A chunk or a fragment that must be written.
@@ -39,33 +43,34 @@ const MAX_SPARSE_CHUNKS: usize = 8192;
 pub struct Changed<'a> {
     pub position: usize,
     pub bytes: &'a [u8],
-    /// Whether the store has an element at this position.
+    /// Whether the store already contains an element at this position.
     pub is_stored: bool,
 }
 
-/// The suffix of the key of the chunk at this position.
+/// Returns the key suffix of the chunk at `position`.
 pub fn suffix(position: usize) -> [u8; 8] {
     position_suffix(position as u64)
 }
 
-/// The first byte of the unit that contains a byte.
+/// Rounds a byte offset down to a multiple of `UNIT`.
 pub fn unit_of(byte: usize) -> usize {
     byte - byte % UNIT
 }
 
-/// The first byte of the extent that contains a byte.
+/// Rounds a byte offset down to a multiple of `EXTENT`.
 pub fn extent_of(byte: usize) -> usize {
     byte - byte % EXTENT
 }
 
-/// Cuts a string into chunks of [`UNIT`], [`PAGE`] or [`EXTENT`] bytes, with their positions.
-/// Omits chunks of zeros, except for the last one.
+/// Splits a string into chunks of [`UNIT`], [`PAGE`] or [`EXTENT`] bytes and yields each with its
+/// offset. All-zero chunks are omitted, except for the last chunk.
 pub fn cut(string: &[u8], length: usize) -> impl Iterator<Item = (usize, &[u8])> {
     let all = (0..).step_by(length).zip(string.chunks(length));
     all.filter(|(first, chunk)| first + chunk.len() == string.len() || !is_zero(chunk))
 }
 
-/// Joins all chunks of a string, which must be in order. `None` if they are malformed.
+/// Reassembles a string from all of its chunks, which must be in order. Returns `None` if they are
+/// malformed.
 pub fn join(chunks: &mut dyn Iterator<Item = Element>) -> Option<Vec<u8>> {
     let mut string = Vec::new();
     for chunk in chunks {
@@ -79,20 +84,21 @@ fn is_zero(chunk: &[u8]) -> bool {
     chunk.chunks(UNIT).all(|unit| [0; UNIT].starts_with(unit))
 }
 
-/// Whether a string is much longer than its chunks together, which one batch can contain.
+/// Returns whether a long string consists mostly of zeros, with few enough non-zero chunks to fit
+/// in one batch.
 pub fn is_sparse(string: &[u8]) -> bool {
     let most = (string.len() / PAGE / 2).min(MAX_SPARSE_CHUNKS);
     string.len() >= MIN_SPARSE
         && string.chunks(PAGE).filter(|chunk| !is_zero(chunk)).take(most + 1).count() <= most
 }
 
-/// The position in the key of a chunk or a fragment.
+/// Returns the position encoded in the key of a chunk or fragment.
 pub fn position_of(chunk: ElementRef<'_>) -> Option<usize> {
     position(chunk.suffix())?.try_into().ok()
 }
 
-/// The first byte of a chunk or a fragment whose predecessor ends at `end`. `None` if it is
-/// malformed, or overlaps the predecessor.
+/// Returns the string offset at which a chunk or fragment starts, given that its predecessor ends
+/// at `end`. Returns `None` if it is malformed or overlaps the predecessor.
 pub fn first(chunk: ElementRef<'_>, end: usize) -> Option<usize> {
     let first = position_of(chunk)?;
     let length = chunk.value.len();

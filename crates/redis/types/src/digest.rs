@@ -13,7 +13,7 @@ pub const DIGEST_LENGTH: usize = 16;
 #[error("digest must be exactly 16 hexadecimal characters")]
 pub struct NotADigest;
 
-/// The digest of a value.
+/// The 64-bit XXH3 hash of a value, as returned by `DIGEST`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Digest(u64);
 
@@ -22,10 +22,10 @@ impl Digest {
         Digest(xxh3_64(value))
     }
 
-    /// Parses a digest. Its digits may be in either case.
+    /// Parses a digest in upper or lower case.
     ///
     /// # Errors
-    /// If `text` is not 16 hexadecimal digits.
+    /// Fails unless `text` consists of exactly 16 hexadecimal digits.
     pub fn parse(text: &[u8]) -> Result<Digest, NotADigest> {
         if text.len() != DIGEST_LENGTH {
             return Err(NotADigest);
@@ -35,7 +35,7 @@ impl Digest {
         hash.map(Digest).ok_or(NotADigest)
     }
 
-    /// The 16 lowercase digits.
+    /// Formats the digest as 16 lowercase hexadecimal digits.
     pub fn to_hex(self) -> [u8; DIGEST_LENGTH] {
         std::array::from_fn(|place| {
             let digit = (self.0 >> (60 - 4 * place)) as usize & 15;
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn documented_digests() {
-        // From the documentation of Redis, and from that of DragonflyDB.
+        // These examples come from the Redis and DragonflyDB documentation.
         assert_eq!(hex(b"Hello world"), "b6acb9d84a38ff74");
         assert_eq!(hex(b"Hello, Dragonfly!"), "063b4909128e92b7");
         assert_eq!(hex(b"test"), "9ec9f7918d7dfc40");

@@ -1,5 +1,9 @@
-//! Large collections, whose elements have keys of their own. Short ones share records, see
-//! [`blocks`](super::blocks). The elements of a long string are [chunks](super::chunks).
+//! The key layout of large collections.
+//!
+//! Rewriting a large collection on every change would be too expensive, so each element gets its
+//! own key in an ordered keyspace, and the client's key holds only a small [`root`] record that
+//! identifies the collection. Short elements share records (see [`blocks`](super::blocks)), and the
+//! elements of a long string are its [chunks](super::chunks).
 //!
 //! ```text
 //!  key of a client ─▶ root ─▶ elements, in the ordered keyspace `elements`
@@ -8,12 +12,13 @@
 //!  key of an element:  {slot tag} │ number u64 │ part u8 │ suffix
 //! ```
 //!
-//! The slot tag consists of two bytes with the slot of the client's key. It is a hash tag, so the
-//! element has the same slot. Numbers are random, so the elements of a deleted collection never
-//! appear in another one. The module [`root`] describes the root.
+//! The slot tag is a two-byte hash tag that maps to the hash slot of the client's key, which places
+//! all elements in that same slot. The collection number is random, so the leftover elements of a
+//! deleted collection never show up in another one.
 //!
-//! A field of a hash is in the part `Names` while it never expires. A field with a deadline is in
-//! `Expiring` instead, and once more in `Deadlines`, which finds the fields that have expired.
+//! The `part` byte divides a collection into key ranges that act as its tables and indexes. For
+//! example, a hash field that never expires is stored in `Names`. A field with a deadline is stored
+//! in `Expiring` instead, and is also indexed in `Deadlines` so that expired fields can be found.
 
 mod agreement;
 mod check;
@@ -35,53 +40,58 @@ pub(crate) use self::compact::MAX_LISTPACK_TEXT;
 pub use self::compact::{Compact, CompactEncoding};
 pub use self::list::ElementList;
 
-/// Length of the braces, the slot tag and the number.
+/// Length in bytes of the collection ID in an element key: the slot tag in braces, followed by the
+/// collection number.
 const ID_LENGTH: usize = 4 + 8;
-/// Length of a key without its suffix.
+/// Length in bytes of the fixed prefix of an element key: the collection ID and the part byte.
 const PREFIX_LENGTH: usize = ID_LENGTH + 1;
-/// Length of the hash in the suffix of a named element.
+/// Length in bytes of the name hash that starts the key suffix of a named element.
 const HASH_LENGTH: usize = 8;
-/// Maximum length of the name of an element, in bytes. The suffix also contains a hash or a score.
+/// Maximum length of a field or member name in bytes. It leaves room in the key for the prefix and
+/// a hash or score.
 pub const MAX_NAME: usize = MAX_KEY_LENGTH - PREFIX_LENGTH - HASH_LENGTH;
 
-/// Maximum length of the key of an element besides its name, in bytes.
+/// Maximum number of bytes that an element's key adds to the length of its name.
 pub const KEY_OVERHEAD: usize = PREFIX_LENGTH + HASH_LENGTH;
 
-/// Maximum length of a value that remains one record when a part of it changes, in bytes.
+/// Values of up to this many bytes stay in a single record, which is rewritten in full on every
+/// partial update.
 pub const LONGEST_REWRITTEN: usize = 900;
-/// Minimum length of a collection that is divided even if it never changes, in bytes.
+/// Collections of at least this many bytes are split into elements even if they are never modified.
 pub const SHORTEST_DIVIDED: usize = 4 << 10;
 
-/// The kind of an element.
+/// A key range within a large collection that holds one kind of element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Part {
-    /// The only element without a suffix. Its value contains the client's key, see [`owner`].
+    /// A back-reference to the client's key, encoded by [`owner`]. It is the only element without a
+    /// key suffix.
     Owner = 0,
-    /// The fields of a hash that never expire and the members of a set, by [name](name_suffix). Also
-    /// the members of a sorted set; their values are scores.
+    /// Non-expiring hash fields, set members and sorted set members, keyed by [name](name_suffix).
+    /// For a sorted set, the value is the member's score.
     Names = 1,
-    /// The members of a sorted set, by [score](score_suffix). They have no values.
+    /// An index of sorted set members, keyed by [score](score_suffix). The values are empty.
     Scores = 2,
-    /// The items of a list, by [position](position_suffix).
+    /// The items of a list, keyed by [position](position_suffix).
     Items = 3,
-    /// All elements of a stream, by [key](crate::stream::ElementKey).
+    /// All elements of a stream, each under its [element key](crate::stream::ElementKey).
     Stream = 4,
-    /// The chunks of a long string, by the [position](position_suffix) of their first byte.
+    /// The chunks of a long string, keyed by the [offset](position_suffix) of their first byte.
     Chunks = 5,
-    /// The fields of a hash that expire, by [name](name_suffix). The value follows the
+    /// Expiring hash fields, keyed by [name](name_suffix). Each value is prefixed with the field's
     /// [deadline](with_deadline).
     Expiring = 6,
-    /// The same fields by deadline: the name follows the [deadline](with_deadline). They have no
-    /// values.
+    /// An index of expiring hash fields, keyed by [deadline](with_deadline) and then by name. The
+    /// values are empty.
     Deadlines = 7,
-    /// The chunks of a value of a [module type](crate::module), by [position](position_suffix).
+    /// The chunks of a [module-type](crate::module) value, keyed by [offset](position_suffix).
     Body = 8,
-    /// The nodes of a [JSON document](crate::json::tree), by number.
+    /// The nodes of a [JSON document](crate::json::tree), keyed by node number.
     Nodes = 9,
 }
 
-/// The parts that contain each element of a collection once: from `main` to `last`.
+/// The inclusive range of parts, from `main` to `last`, that contains each element of a collection
+/// exactly once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MainParts {
     pub main: Part,
@@ -102,33 +112,34 @@ pub struct CollectionId {
 }
 
 impl CollectionId {
-    /// `number` must be random.
+    /// Creates the ID for a new collection in `slot`. `number` must be chosen at random.
     pub fn new(slot: Slot, number: u64) -> CollectionId {
         CollectionId { slot_tag: slot_tag(slot), number }
     }
 
-    /// Whether the elements have the slot of this key. Not if a malformed root has a brace in its slot
-    /// tag: then each element has another slot.
+    /// Returns whether the collection's elements are in the same hash slot as `key`. A malformed
+    /// root with a brace in its slot tag never qualifies, because its elements hash to different
+    /// slots.
     pub fn shares_slot_with(self, key: &[u8]) -> bool {
         !self.slot_tag.iter().any(is_brace) && Slot::of(&self.slot_tag) == Slot::of(key)
     }
 
-    /// The collection that has the same elements in the slot of this key.
+    /// Returns the ID that this collection would have in the hash slot of `key`.
     pub fn moved_beside(self, key: &[u8]) -> CollectionId {
         CollectionId { slot_tag: slot_tag(Slot::of(key)), ..self }
     }
 
-    /// The id as one number.
+    /// Encodes the collection ID as a single integer.
     pub fn to_bits(self) -> u128 {
         u128::from(u16::from_be_bytes(self.slot_tag)) << 64 | u128::from(self.number)
     }
 
-    /// Undoes [`to_bits`](CollectionId::to_bits).
+    /// Decodes a collection ID produced by [`to_bits`](CollectionId::to_bits).
     pub fn from_bits(bits: u128) -> CollectionId {
         CollectionId { slot_tag: ((bits >> 64) as u16).to_be_bytes(), number: bits as u64 }
     }
 
-    /// The collection of an element.
+    /// Extracts the collection ID from an element's key.
     #[inline]
     pub fn of_element(key: &[u8]) -> Option<CollectionId> {
         let [b'{', first, second, b'}', rest @ ..] = key else { return None };
@@ -136,7 +147,7 @@ impl CollectionId {
         Some(CollectionId { slot_tag: [*first, *second], number })
     }
 
-    /// The key of an element.
+    /// Builds the full key of the element with `suffix` in the given part.
     pub fn key(self, part: Part, suffix: &[u8]) -> Vec<u8> {
         let mut key = Vec::with_capacity(PREFIX_LENGTH + suffix.len());
         key.extend_from_slice(&self.prefix(part));
@@ -144,7 +155,7 @@ impl CollectionId {
         key
     }
 
-    /// The key of an element with a name. Its suffix is that of [`name_suffix`].
+    /// Builds the full key of a named element, using the same suffix as [`name_suffix`].
     pub fn named_key(self, part: Part, name: &[u8]) -> Vec<u8> {
         let mut key = Vec::with_capacity(KEY_OVERHEAD + name.len());
         key.extend_from_slice(&self.start_of_named_key(part, name));
@@ -152,8 +163,8 @@ impl CollectionId {
         key
     }
 
-    /// The bytes of a [`named_key`](CollectionId::named_key) before the name. They nearly always
-    /// distinguish it from all other keys.
+    /// Returns the fixed-length prefix of a [`named_key`](CollectionId::named_key). It includes the
+    /// name's hash, so it is almost always unique.
     pub fn start_of_named_key(self, part: Part, name: &[u8]) -> [u8; KEY_OVERHEAD] {
         let mut start = [0; KEY_OVERHEAD];
         start[..PREFIX_LENGTH].copy_from_slice(&self.prefix(part));
@@ -161,7 +172,7 @@ impl CollectionId {
         start
     }
 
-    /// The key of an element without its suffix.
+    /// Returns the key prefix shared by all elements in `part`.
     #[inline]
     fn prefix(self, part: Part) -> [u8; PREFIX_LENGTH] {
         let mut prefix = [part as u8; PREFIX_LENGTH];
@@ -170,31 +181,32 @@ impl CollectionId {
         prefix
     }
 
-    /// A key that follows all elements of a part. No element has this key.
+    /// Returns an exclusive upper bound for the keys in `part`. No element has this key.
     pub fn end(self, part: Part) -> Vec<u8> {
         let mut key = self.key(part, &[]);
         key[ID_LENGTH] += 1;
         key
     }
 
-    /// The range of the keys of these parts.
+    /// Returns the key range that covers the given parts.
     pub fn range(self, parts: MainParts) -> Range<Vec<u8>> {
         self.key(parts.main, &[])..self.end(parts.last)
     }
 
-    /// A key that follows all elements.
+    /// Returns an exclusive upper bound for all keys of this collection.
     pub fn end_of_all(self) -> Vec<u8> {
         let mut key = self.key(Part::Owner, &[]);
         key[ID_LENGTH] = u8::MAX;
         key
     }
 
-    /// Whether an element of this collection can have this key.
+    /// Returns whether `key` falls within this collection's key range.
     pub fn has(self, key: &[u8]) -> bool {
         (self.key(Part::Owner, &[]).as_slice()..self.end_of_all().as_slice()).contains(&key)
     }
 
-    /// The key that an element of another collection would have in this one.
+    /// Returns the key that an element of another collection would have if it were copied into this
+    /// one.
     pub fn key_of_copy(self, element: &[u8]) -> Vec<u8> {
         let mut key = self.key(Part::Owner, &[]);
         key.truncate(ID_LENGTH);
@@ -209,68 +221,68 @@ impl CollectionId {
     }
 }
 
-/// The value of the [owner](Part::Owner) of a collection: the keyspace and the key of its root.
+/// Encodes a collection's [owner](Part::Owner) record, which holds the keyspace and key of its
+/// root.
 pub fn owner(keyspace: KeyspaceNumber, key: &[u8]) -> Vec<u8> {
     [&keyspace.0.to_be_bytes(), key].concat()
 }
 
-/// The keyspace and the key in a value that [`owner`] has returned.
+/// Decodes the keyspace and key from a value encoded by [`owner`].
 pub fn read_owner(value: &[u8]) -> Option<(KeyspaceNumber, &[u8])> {
     let (keyspace, key) = value.split_first_chunk()?;
     Some((KeyspaceNumber(u16::from_be_bytes(*keyspace)), key))
 }
 
-/// The key of an element without its suffix.
+/// Returns the prefix of an element key, which identifies its collection and part.
 #[inline]
 pub fn part_prefix(key: &[u8]) -> &[u8] {
     key.get(..PREFIX_LENGTH).unwrap_or(key)
 }
 
-/// The suffix of the key of an element.
+/// Returns the suffix of an element key, which follows the collection ID and part byte.
 #[inline]
 pub fn suffix(key: &[u8]) -> &[u8] {
     key.get(PREFIX_LENGTH..).unwrap_or_default()
 }
 
-/// The suffix for an element with a name: the hash of the name, and the name. `HSCAN` needs the
-/// order of hashes, in which names are distributed evenly.
+/// Builds the key suffix of a named element: the name's hash followed by the name. `HSCAN` relies
+/// on this hash order, which spreads names evenly.
 pub fn name_suffix(name: &[u8]) -> Vec<u8> {
     [&xxh3_64(name).to_be_bytes(), name].concat()
 }
 
-/// The name in a suffix that [`name_suffix`] has returned.
+/// Extracts the name from a key suffix built by [`name_suffix`].
 #[inline]
 pub fn name(suffix: &[u8]) -> &[u8] {
     suffix.get(HASH_LENGTH..).unwrap_or_default()
 }
 
-/// A deadline, followed by the name or the value of a field. The bytes have the order of the
-/// deadlines.
+/// Prefixes a field's name or value with its deadline, so that the results sort by deadline.
 pub fn with_deadline(deadline: UnixMillis, bytes: &[u8]) -> Vec<u8> {
     [&deadline.0.to_be_bytes(), bytes].concat()
 }
 
-/// The deadline and the name or value in bytes that [`with_deadline`] has returned.
+/// Splits bytes encoded by [`with_deadline`] into the deadline and the field's name or value.
 pub fn split_deadline(bytes: &[u8]) -> Option<(UnixMillis, &[u8])> {
     let (deadline, rest) = bytes.split_first_chunk()?;
     Some((UnixMillis(u64::from_be_bytes(*deadline)), rest))
 }
 
-/// The suffix for a member of a sorted set. Suffixes have the order of the set.
+/// Builds the key suffix of a sorted set member. These suffixes sort by score and then by member.
 pub fn score_suffix(score: f64, member: &[u8]) -> Vec<u8> {
     [&pack_score(score), member].concat()
 }
 
-/// The score and the member in a suffix that [`score_suffix`] has returned.
+/// Extracts the score and member from a key suffix built by [`score_suffix`].
 #[inline]
 pub fn score_and_member(suffix: &[u8]) -> Option<(f64, &[u8])> {
     let (score, member) = suffix.split_first_chunk()?;
     Some((unpack_score(*score), member))
 }
 
-/// Encodes a score so that the bytes have the order of the scores.
+/// Encodes a score so that byte order matches numeric order.
 pub fn pack_score(score: f64) -> [u8; 8] {
-    // Without the sign of zero.
+    // Adding zero normalizes -0 to +0.
     let bits = (score + 0.0).to_bits();
     let is_negative = bits >> 63 == 1;
     (if is_negative { !bits } else { bits | 1 << 63 }).to_be_bytes()
@@ -283,17 +295,17 @@ pub fn unpack_score(bytes: [u8; 8]) -> f64 {
     f64::from_bits(if is_negative { !bits } else { bits & !(1 << 63) })
 }
 
-/// The position of the first item of a new list. Both ends have room for 2⁴³ more.
+/// The position of the first item in a new list, which leaves room for 2⁴³ more items at each end.
 pub const MIDDLE: u64 = 1 << 63;
-/// Distance between two items. `LINSERT` needs room between them.
+/// The gap between the positions of adjacent list items, which leaves room for `LINSERT`.
 pub const SPACING: u64 = 1 << 20;
 
-/// The suffix for an item of a list.
+/// Encodes a list item's position as its key suffix.
 pub fn position_suffix(position: u64) -> [u8; 8] {
     position.to_be_bytes()
 }
 
-/// The position in a suffix that [`position_suffix`] has returned.
+/// Decodes a position from a key suffix built by [`position_suffix`].
 pub fn position(suffix: &[u8]) -> Option<u64> {
     suffix.try_into().ok().map(u64::from_be_bytes)
 }
@@ -314,13 +326,13 @@ impl Element {
         suffix(&self.key)
     }
 
-    /// Whether the element belongs to this part.
+    /// Returns whether the element belongs to `part`.
     pub fn is_in(&self, part: Part) -> bool {
         self.borrowed().is_in(part)
     }
 }
 
-/// A borrowed element.
+/// A borrowed element of a large collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ElementRef<'e> {
     pub key: &'e [u8],
@@ -333,7 +345,7 @@ impl<'e> ElementRef<'e> {
         suffix(self.key)
     }
 
-    /// Whether the element belongs to this part.
+    /// Returns whether the element belongs to `part`.
     #[inline]
     pub fn is_in(self, part: Part) -> bool {
         self.key.get(ID_LENGTH) == Some(&(part as u8))
@@ -344,14 +356,14 @@ impl<'e> ElementRef<'e> {
     }
 }
 
-/// A callback for elements: its arguments are the part, the suffix and the value.
+/// A callback that receives each element's part, key suffix and value.
 pub type Put<'p> = dyn FnMut(Part, &[u8], &[u8]) + 'p;
 
-/// Whether a collection can be stored as elements.
+/// Whether a collection could be split into separately stored elements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scattered {
     Yes,
-    /// It remains one record. The callback has received no elements.
+    /// The collection must remain a single record, and no elements were passed to the callback.
     No,
 }
 
@@ -359,7 +371,7 @@ fn is_brace(byte: &u8) -> bool {
     matches!(byte, b'{' | b'}')
 }
 
-/// Two bytes with this slot, neither of them a brace.
+/// Returns a two-byte hash tag that maps to `slot` and contains no braces.
 fn slot_tag(slot: Slot) -> [u8; 2] {
     static TAGS: OnceLock<Vec<[u8; 2]>> = OnceLock::new();
     let tags = TAGS.get_or_init(|| {

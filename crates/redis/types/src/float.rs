@@ -1,16 +1,15 @@
-//! `INCRBYFLOAT`: floating-point numbers with the precision of Redis.
+//! Floating-point arithmetic for `INCRBYFLOAT`, with the same precision as Redis.
 //!
-//! Redis uses C's `long double`. On x86-64 this is an 80-bit format with 64 bits of precision,
-//! which Rust does not have. `rustc_apfloat` implements it, so that the same requests give the same
-//! bytes. Results are written with up to 17 digits after the point (`%.17Lf`). So 0.1 + 0.2 is 0.3,
-//! and integers are exact up to 2^64. 1e28 is not exact, and becomes 9999999999999999999731564544.
-//! On other CPUs Redis may give other results, because their `long double` is wider or
-//! narrower.
+//! Redis uses C's `long double`, which on x86-64 is an 80-bit format with a 64-bit significand.
+//! Rust has no such type, so `rustc_apfloat` emulates it to produce byte-identical replies. Results
+//! are formatted with up to 17 fractional digits (`%.17Lf`). As a result, 0.1 + 0.2 is 0.3 and
+//! integers are exact up to 2^64, whereas 1e28 becomes 9999999999999999999731564544. Redis itself
+//! may give different results on CPUs whose `long double` is wider or narrower.
 //!
-//! Accepted texts are those of C's `strtold`, without spaces: decimal numbers with a point and an
-//! exponent, hexadecimal numbers such as `0x1.8p3`, `inf` and `infinity`. `nan` is refused, and so
-//! are numbers that would be rounded to infinity or to zero. Infinity is accepted as a number, but
-//! not as a sum.
+//! The accepted syntax is that of C's `strtold`, without whitespace: decimal numbers with an
+//! optional point and exponent, hexadecimal numbers such as `0x1.8p3`, `inf` and `infinity`. `nan`
+//! is rejected, as are numbers that would overflow to infinity or underflow to zero. Infinity can
+//! be parsed, but is rejected as the result of an addition.
 
 use std::mem;
 
@@ -22,10 +21,10 @@ pub const LONGEST_NUMBER: usize = 5 * 1024 - 1;
 
 /// Number of significant digits that [`limit_digits`] keeps.
 const EXACT_DIGITS: usize = 1000;
-/// Ten to the power of the number of digits written after the point.
+/// The scale factor for the 17 digits that are written after the decimal point.
 const FRACTION: u128 = 10u128.pow(17);
 
-/// Why an increment is refused.
+/// An error from a floating-point increment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FloatError {
     /// The value or the increment is not a number, or out of range.
@@ -36,15 +35,15 @@ pub enum FloatError {
     NotFinite,
 }
 
-/// A number that Redis accepts.
+/// An 80-bit extended-precision number, equivalent to the `long double` that Redis uses on x86-64.
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
 pub struct Float(X87DoubleExtended);
 
 impl Float {
-    /// The value of a missing key.
+    /// Zero, which is the starting value when a missing key is incremented.
     pub const ZERO: Float = Float(X87DoubleExtended::ZERO);
 
-    /// The largest finite number.
+    /// Returns the largest finite number.
     pub fn largest() -> Float {
         Float(X87DoubleExtended::largest())
     }
@@ -57,10 +56,10 @@ impl Float {
         self.0.is_finite()
     }
 
-    /// Parses a number.
+    /// Parses a number using the syntax that Redis accepts.
     ///
     /// # Errors
-    /// [`FloatError::NotAFloat`].
+    /// Returns [`FloatError::NotAFloat`] if the text is malformed, too long or out of range.
     pub fn parse(text: &[u8]) -> Result<Float, FloatError> {
         if text.len() > LONGEST_NUMBER {
             return Err(FloatError::NotAFloat);
@@ -68,8 +67,10 @@ impl Float {
         parse(text).map(Float).ok_or(FloatError::NotAFloat)
     }
 
+    /// Adds two numbers.
+    ///
     /// # Errors
-    /// [`FloatError::NotFinite`] if the sum or one of the numbers is infinite.
+    /// Returns [`FloatError::NotFinite`] if the sum or either operand is infinite.
     pub fn plus(self, other: Float) -> Result<Float, FloatError> {
         let sum = (self.0 + other.0).value;
         sum.is_finite().then_some(Float(sum)).ok_or(FloatError::NotFinite)
@@ -81,15 +82,15 @@ impl Float {
         millis.to_i128_r(64, Round::TowardPositive, &mut false).value as i64
     }
 
-    /// Appends the text that is stored and returned. Appends nothing for infinity, which is never a
-    /// sum.
+    /// Appends the decimal text that is both stored and sent to the client. Writes nothing for
+    /// infinity, which an increment never produces.
     pub fn write(self, out: &mut Vec<u8>) {
         let size = self.0.abs();
         if size.is_infinite() {
             return;
         }
-        // From 2^64 on, all numbers are integers. Width and precision are large enough to write all
-        // of their digits.
+        // Every number from 2^64 upwards is an integer. The format width and precision are large
+        // enough to print all of its digits.
         let text = if size.ilogb() < 64 { write_small(size) } else { format!("{size:5000.5000}") };
         if self.0.is_negative() && text != "0" {
             out.push(b'-');
@@ -98,11 +99,10 @@ impl Float {
     }
 }
 
-/// Adds an increment to a value, which is `None` if the key does not exist. Returns the text of the
-/// sum.
+/// Adds `by` to `value`, which is `None` for a missing key, and returns the sum as text.
 ///
 /// # Errors
-/// If the value or the increment is not a number, or the sum is out of range.
+/// Fails if either operand is not a number or the sum is out of range.
 pub fn increment(value: Option<&[u8]>, by: &[u8]) -> Result<Vec<u8>, FloatError> {
     let value = value.map_or(Ok(Float::ZERO), Float::parse)?;
     let sum = value.plus(Float::parse(by)?)?;
@@ -117,11 +117,11 @@ fn parse(text: &[u8]) -> Option<X87DoubleExtended> {
     match magnitude {
         b"inf" | b"infinity" if text[0] == b'-' => return Some(-X87DoubleExtended::INFINITY),
         b"inf" | b"infinity" => return Some(X87DoubleExtended::INFINITY),
-        // Unlike C, `rustc_apfloat` requires an exponent here.
+        // Unlike C, `rustc_apfloat` requires an exponent in hexadecimal numbers.
         [b'0', b'x', digits @ ..] if !digits.contains(&b'p') => text.extend_from_slice(b"p0"),
         [b'0', b'x', ..] => {}
         [.., b'0'..=b'9' | b'.'] => limit_digits(&mut text),
-        // Unlike C, `rustc_apfloat` accepts `1e` and `1e+`.
+        // Reject `1e` and `1e+` here, because `rustc_apfloat` accepts them although C does not.
         _ => return None,
     }
     let text = str::from_utf8(&text).ok()?;
@@ -130,12 +130,12 @@ fn parse(text: &[u8]) -> Option<X87DoubleExtended> {
     (number.value.is_finite() && !rounded_to_zero).then_some(number.value)
 }
 
-/// Replaces all digits after the first [`EXACT_DIGITS`] by zeros, except that the first of them
-/// becomes 1 if they were not all zeros.
+/// Zeroes all significant digits after the first [`EXACT_DIGITS`]. If any of them was non-zero, the
+/// first is set to 1 to preserve the rounding direction.
 ///
-/// This limits the work: for a text almost half-way between two numbers of the format, the time of
-/// `rustc_apfloat` grows with the square of its length. The result can differ only above 10^1000
-/// and below 10^-400. Elsewhere, all points half-way between two numbers have fewer digits.
+/// This bounds the parsing time, which in `rustc_apfloat` is quadratic in the input length for
+/// values almost halfway between two representable numbers. The result can change only above
+/// 10^1000 or below 10^-400, because all other halfway points have fewer digits.
 fn limit_digits(number: &mut [u8]) {
     let digits = number.iter_mut().take_while(|byte| **byte != b'e');
     let digits = digits.filter(|byte| byte.is_ascii_digit());
@@ -146,7 +146,7 @@ fn limit_digits(number: &mut [u8]) {
     }
 }
 
-/// The text of a positive number below 2^64, or of zero.
+/// Formats a non-negative number below 2^64.
 fn write_small(number: X87DoubleExtended) -> String {
     // The product is exact: it needs 104 bits, and `Quad` has 113.
     let number: Quad = number.convert(&mut false).value;

@@ -1,14 +1,15 @@
-//! The bytes that a value counts for `maxmemory`: at most what Redis needs for it.
+//! Computes how many bytes a value counts towards `maxmemory`. The result is never more than Redis
+//! would need for the same value.
 //!
-//! | what | counts |
+//! | item | accounted size |
 //! |---|---|
-//! | key | its length and 16; 8 more with a deadline |
-//! | string, chunk of a string, block of a stream | its length; a string that is an integer counts 0 |
-//! | item, field, value of a field, member, score | its size in a listpack or an intset |
-//! | value of a module type | its state and its whole body, also the chunks that are not stored |
+//! | key | its length plus 16, and 8 more if it has a deadline |
+//! | string, string chunk, stream block | its length, or 0 for a string that is an integer |
+//! | list item, field, field value, member, score | its size in a listpack or an intset |
+//! | module-type value | its state and its whole body, including chunks that are not stored |
 //!
-//! These are the most compact encodings of Redis, which its settings can extend to any length. So a
-//! collection counts about the same whether it has one record or many.
+//! These sizes follow Redis's most compact encodings, which can be configured to apply at any
+//! length. A collection therefore counts about the same whether it is stored in one record or many.
 
 use aryavarth::{UnixMillis, ValueTag};
 
@@ -18,23 +19,26 @@ use crate::stream::{ElementKey, SentBy};
 use crate::types::{ValueType, is_root};
 use crate::{blocks, hash, integer, list, set, sorted_set};
 
-/// What each key needs besides its name: the header of an object, and a place in a table.
+/// Per-key overhead in bytes, covering an object header and a hash table slot.
 const KEY: u64 = 16;
 const DEADLINE: u64 = 8;
-/// A group, a consumer or a pending entry of a stream, without its name.
+/// Accounted size in bytes of a stream's consumer group, consumer or pending entry, excluding its
+/// name.
 const STREAM_PART: u64 = 24;
-/// The shortest item of a listpack.
+/// Size in bytes of the smallest possible listpack item.
 const LEAST_ITEM: u64 = 2;
-/// Maximum length of an integer after the deadline of a field.
+/// Maximum length in bytes of a value that may hold an integer: an 8-byte field deadline plus 20
+/// characters.
 const LONGEST_INTEGER: usize = 8 + 20;
-/// A longer packed collection counts its length. It has few, long elements.
+/// A packed collection longer than this is accounted by its raw length, because it consists of a
+/// few long elements.
 const LONGEST_PACKED: usize = 256 << 10;
 
-/// A value, of which only the length may be known.
+/// A value whose size is to be accounted. For a long value, only the length may be available.
 #[derive(Clone, Copy, Debug)]
 pub struct Measured<'a> {
     pub length: usize,
-    /// May be empty if the value is longer than [`longest_needed`].
+    /// The value's contents, which may be omitted if the value is longer than [`longest_needed`].
     pub bytes: &'a [u8],
 }
 
@@ -47,13 +51,14 @@ impl<'a> Measured<'a> {
         integer::parse_i64(self.bytes).filter(|_| self.bytes.len() == self.length)
     }
 
-    /// Its size as an item of a listpack.
+    /// Returns the size that this value would have as a listpack item.
     fn item(self) -> u64 {
         self.integer().map_or(self.length as u64 + LEAST_ITEM, integer_item)
     }
 }
 
-/// Maximum length of a value with this tag whose size depends on its bytes.
+/// Returns the length up to which a value with this tag must be read to compute its accounted size.
+/// Longer values are accounted by length alone.
 pub fn longest_needed(tag: ValueTag) -> usize {
     if [ValueTag::PLAIN, ValueTag::ELEMENT, ValueType::Stream.tag()].contains(&tag) {
         LONGEST_INTEGER
@@ -64,7 +69,8 @@ pub fn longest_needed(tag: ValueTag) -> usize {
     }
 }
 
-/// The size of a key with its value. Without the elements, if the value is a root.
+/// Returns the accounted size of a key and its value, excluding the separately stored elements of a
+/// large collection.
 pub fn key(name: &[u8], tag: ValueTag, value: Measured<'_>) -> u64 {
     let packed = value.bytes;
     let content = match ValueType::of(tag, packed) {
@@ -87,12 +93,12 @@ pub fn key(name: &[u8], tag: ValueTag, value: Measured<'_>) -> u64 {
     KEY + name.len() as u64 + content
 }
 
-/// The size of the deadline of a key or a field.
+/// Returns the bytes accounted for a key's or field's deadline, or 0 if it has none.
 pub fn deadline<T>(deadline: Option<T>) -> u64 {
     deadline.map_or(0, |_| DEADLINE)
 }
 
-/// The size of the elements in a record of a large collection.
+/// Returns the accounted size of all elements in one record of a large collection.
 pub fn record(key: &[u8], tag: ValueTag, value: Measured<'_>) -> u64 {
     if tag != ValueTag::BLOCK {
         return element(key, value);
@@ -104,7 +110,7 @@ pub fn record(key: &[u8], tag: ValueTag, value: Measured<'_>) -> u64 {
     size
 }
 
-/// The size of the element of a large collection with this key.
+/// Returns the accounted size of one element of a large collection.
 pub fn element(key: &[u8], value: Measured<'_>) -> u64 {
     let is_in = |part| ElementRef { key, value: &[] }.is_in(part);
     let suffix = elements::suffix(key);
@@ -112,7 +118,8 @@ pub fn element(key: &[u8], value: Measured<'_>) -> u64 {
     if is_in(Part::Names) {
         match value.length {
             0 => member(name),
-            // It may be a score, whose other bytes count in the part `Scores`.
+            // An 8-byte value may be a score, the rest of whose size is accounted in the `Scores`
+            // part.
             8 => item(name) + LEAST_ITEM,
             _ => item(name) + value.item(),
         }
@@ -141,7 +148,8 @@ pub fn element(key: &[u8], value: Measured<'_>) -> u64 {
     }
 }
 
-/// The size of the second element of a member of a sorted set. `packed` begins with the score.
+/// Returns the accounted size of a sorted set member's entry in the score index. `packed` starts
+/// with the encoded score.
 pub fn rest_of_score(packed: &[u8]) -> u64 {
     elements::score_and_member(packed).map_or(0, |(it, _)| score(it) - LEAST_ITEM)
 }
@@ -170,7 +178,8 @@ fn member(text: &[u8]) -> u64 {
     }
 }
 
-/// A fraction is a text of at least three characters.
+/// Returns the accounted size of a score. A fractional score counts as three characters, the
+/// shortest possible text.
 fn score(score: f64) -> u64 {
     if (score as i64) as f64 == score { integer_item(score as i64).min(8) } else { 3 + LEAST_ITEM }
 }

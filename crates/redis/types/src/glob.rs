@@ -1,4 +1,4 @@
-//! Glob patterns: what `KEYS`, `SCAN … MATCH`, `PSUBSCRIBE` and access rules compare names with.
+//! Glob pattern matching for `KEYS`, `SCAN … MATCH`, `PSUBSCRIBE` and ACL rules.
 //!
 //! ```text
 //!  *       any bytes, also none        [abc]   one of these bytes
@@ -6,47 +6,53 @@
 //!  \x      the byte x itself           [^a-z]  one byte that is none of these
 //! ```
 //!
-//! Special cases, all as in Redis' `stringmatchlen`:
-//! - A class without `]` ends with the pattern. `[]` matches nothing, and `[^]` matches any byte.
-//! - In a class, `\` quotes the next byte. `a-` and the byte after it are a range, even if that byte
-//!   is `]`. So `[a-]` has no closing bracket.
-//! - The ends of a range are compared as signed bytes (C's `char` on x86-64): `[a-\xff]` is the range
+//! The edge cases follow Redis's `stringmatchlen`:
+//! - A class without a closing `]` extends to the end of the pattern. `[]` matches nothing, and
+//!   `[^]` matches any byte.
+//! - Inside a class, `\` escapes the next byte. `a-` forms a range with the following byte even if
+//!   that byte is `]`, so `[a-]` is an unclosed class.
+//! - Range bounds are compared as signed bytes (C's `char` on x86-64), so `[a-\xff]` is the range
 //!   from -1 to 97.
 //! - A `\` at the end of the pattern matches itself.
-//! - An empty text matches only the empty pattern, not even `*`. But commands that list keys return
-//!   all keys for `*`, which [`prefix`] detects.
+//! - The empty string is matched only by the empty pattern, not even by `*`. Commands that list
+//!   keys nevertheless return every key for `*`, a case that [`prefix`] detects.
 //!
-//! A pattern is cut at its stars into segments, each of which has a fixed length:
+//! Clients choose the patterns, so matching must not backtrack. A pattern is instead split at its
+//! stars into fixed-length segments:
 //!
 //! ```text
 //!  user:*-[0-9]?:*.log      "user:" opens the text │ -[0-9]?: is searched │ ".log" ends it
 //! ```
 //!
-//! Each segment matches at the first position where it fits. Segments of plain bytes are searched
-//! in linear time. Segments with `?` or classes use the bit-parallel Shift-And algorithm
-//! (Baeza-Yates and Gonnet, 1992): one step for each byte of the text and each 64 elements of the
-//! segment. A `?` at either end of a searched segment is only skipped.
+//! Each inner segment is matched at the earliest possible position. Literal segments are found in
+//! linear time. Segments containing `?` or classes use the bit-parallel Shift-And algorithm
+//! (Baeza-Yates and Gonnet, 1992), which takes one step per input byte for every 64 elements in the
+//! segment. A `?` at either end of such a segment simply skips a byte.
 //!
-//! [`check`] bounds these elements, so a client's pattern takes time in proportion to the text.
-//! [`Pattern::steps`] estimates that time, for callers that compare many patterns or long texts.
+//! [`check`] limits the number of these elements, so that matching a client's pattern takes time
+//! linear in the input. [`Pattern::steps`] estimates that time for callers that match many patterns
+//! or long inputs.
 
 use memchr::memmem;
 
-/// Length of the longest text that a pattern can match, in bytes: that of the longest key.
+/// Maximum length in bytes of the text that a pattern is matched against, which equals the maximum
+/// key length.
 const MAX_TEXT: usize = aryavarth::limits::MAX_KEY_LENGTH;
-/// Number of segments that get tables for their search, of up to 2 KiB for 64 elements. Later ones get
-/// them only if they are longer than [`SHORT`].
+/// Number of segments that always get a precomputed search table, which takes up to 2 KiB per 64
+/// elements. Later segments get one only if they are longer than [`SHORT`].
 const PREPARED: usize = 8;
 const SHORT: usize = 32;
 
-/// Maximum number of elements in all searched segments with `?` or classes, for [`check`].
+/// The limit that [`check`] places on the total length of all inner segments that contain `?` or a
+/// character class.
 const MAX_SEARCHED_SETS: usize = 256;
-/// The [steps](Pattern::steps) of a comparison besides those for the bytes of the text.
+/// The fixed cost of one match in [steps](Pattern::steps), in addition to the cost per input byte.
 const STEPS_OF_CALL: usize = 64;
 /// Number of [steps](Pattern::steps) that take about a millisecond.
 pub const SHORT_STEPS: usize = 1 << 20;
 
-/// A comparison would take time in proportion to the product of both lengths.
+/// The error for a pattern whose matching time would be proportional to the pattern length times
+/// the input length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the pattern is too complex: its parts between two `*` that contain `?` or `[` may match \
@@ -54,15 +60,16 @@ pub const SHORT_STEPS: usize = 1 << 20;
 )]
 pub struct TooComplex;
 
-/// Checks a pattern of a client, before it is compared with any text.
+/// Checks that a client-supplied pattern is cheap enough to match.
 ///
 /// # Errors
-/// [`TooComplex`].
+/// Returns [`TooComplex`] if the inner segments that contain `?` or classes are too long.
 pub fn check(pattern: &[u8]) -> Result<(), TooComplex> {
     if pattern.len() <= MAX_SEARCHED_SETS {
         return Ok(());
     }
-    // `length` and `gap` count from the first element that is no `?`, and from the last one.
+    // `length` is the segment's length without leading and trailing `?`, and `gap` counts the `?`
+    // since the last other element.
     let mut total = 0;
     let mut length = 0;
     let mut gap = 0;
@@ -87,11 +94,11 @@ pub fn check(pattern: &[u8]) -> Result<(), TooComplex> {
     if total > MAX_SEARCHED_SETS { Err(TooComplex) } else { Ok(()) }
 }
 
-/// The common beginning of all texts that match a pattern.
+/// The literal prefix shared by all strings that match a pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Prefix<'pattern> {
-    /// The pattern is `*`. Commands that list keys return all keys, even an empty one, which
-    /// [`matches()`] refuses.
+    /// The pattern is `*`, for which key listing commands return every key. That includes the empty
+    /// key, which [`matches()`] rejects.
     Every,
     /// The pattern has no special characters: it matches only this text.
     Exact(&'pattern [u8]),
@@ -99,7 +106,7 @@ pub enum Prefix<'pattern> {
     Opens(&'pattern [u8]),
 }
 
-/// The common beginning of all texts that match `pattern`.
+/// Returns the literal prefix shared by all strings that match `pattern`.
 pub fn prefix(pattern: &[u8]) -> Prefix<'_> {
     if pattern == b"*" {
         return Prefix::Every;
@@ -110,13 +117,13 @@ pub fn prefix(pattern: &[u8]) -> Prefix<'_> {
     }
 }
 
-/// Whether `pattern` matches the whole of `text`. Case-sensitive. To compare many texts, use a
-/// [`Pattern`].
+/// Returns whether `pattern` matches all of `text`, case-sensitively. Use a [`Pattern`] to match
+/// many strings.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     Pattern::new(pattern).matches(text)
 }
 
-/// Approximate memory that [`Pattern::new`] allocates, in bytes.
+/// Estimates how many bytes [`Pattern::new`] allocates for `pattern`.
 pub fn memory(pattern: &[u8]) -> usize {
     let stars = memchr::memchr_iter(b'*', pattern).take(MAX_TEXT).count();
     let has_sets = memchr::memchr2(b'?', b'[', pattern).is_some();
@@ -125,36 +132,38 @@ pub fn memory(pattern: &[u8]) -> usize {
     pattern.len() + pattern.len().min(MAX_TEXT) * of_element + stars * size_of::<Part>() + tables
 }
 
-/// A parsed pattern, to be compared with many texts.
+/// A compiled glob pattern that can be matched against many strings.
 #[derive(Clone, Debug)]
 pub struct Pattern {
     text: Box<[u8]>,
     shape: Shape,
-    /// The most steps that a search takes for a byte of the text.
+    /// The worst-case search cost per input byte, in steps.
     steps_of_byte: usize,
 }
 
 #[derive(Clone, Debug)]
 enum Shape {
-    /// The pattern has more elements than a text can have bytes, so it matches nothing.
+    /// The pattern requires more bytes than the longest possible input, so it matches nothing.
     TooLong,
     /// The pattern has no star.
     Whole(Segment),
-    /// The start of the text, the parts behind it, and the end of the text.
+    /// A pattern with stars, split into its prefix, the inner segments to search for, and its
+    /// suffix.
     Parts(Segment, Vec<Part>, Segment),
 }
 
 /// A segment between two stars.
 #[derive(Clone, Debug)]
 struct Part {
-    /// Number of `?` at its start and at its end.
+    /// The numbers of leading and trailing `?` wildcards in the segment.
     skipped: (usize, usize),
-    /// The elements between them, if there are any.
+    /// The matcher for the segment without its leading and trailing `?`, or `None` if nothing
+    /// remains.
     search: Option<Search>,
 }
 
 impl Part {
-    /// `number` counts the parts before it.
+    /// Compiles the inner segment at index `number` of its pattern.
     fn new(segment: Segment, number: usize) -> Part {
         let (skipped, core) = segment.trim();
         let search = match core.len() {
@@ -165,7 +174,7 @@ impl Part {
         Part { skipped, search }
     }
 
-    /// The text after the first match.
+    /// Finds the first match of this segment and returns the text that follows it.
     fn pass<'t>(&self, text: &'t [u8]) -> Option<&'t [u8]> {
         let text = text.get(self.skipped.0..)?;
         let end = self.search.as_ref().map_or(Some(0), |search| search.find_end(text))?;
@@ -182,7 +191,7 @@ impl PartialEq for Pattern {
 impl Eq for Pattern {}
 
 impl Pattern {
-    /// Parses a pattern. Every text is a valid pattern.
+    /// Compiles a pattern. Any byte string is a valid pattern.
     pub fn new(pattern: &[u8]) -> Pattern {
         let shape = read(pattern).unwrap_or(Shape::TooLong);
         let parts = if let Shape::Parts(_, parts, _) = &shape { &parts[..] } else { &[] };
@@ -191,30 +200,31 @@ impl Pattern {
         Pattern { text: pattern.into(), shape, steps_of_byte }
     }
 
-    /// Parses the pattern of a client.
+    /// Compiles a pattern supplied by a client.
     ///
     /// # Errors
-    /// If it fails the [`check`].
+    /// Fails if [`check`] rejects the pattern as too complex.
     pub fn of_client(pattern: &[u8]) -> Result<Pattern, TooComplex> {
         check(pattern).map(|()| Pattern::new(pattern))
     }
 
-    /// An upper estimate of the time to compare a text of this length. A step is about a nanosecond.
+    /// Estimates the worst-case cost of matching `length` bytes of text. One step takes about a
+    /// nanosecond.
     pub fn steps(&self, length: usize) -> usize {
         STEPS_OF_CALL + 2 * self.text.len().min(length) + length * self.steps_of_byte
     }
 
-    /// Whether a comparison takes much longer than a copy of the text.
+    /// Returns whether matching a string takes much longer than copying it.
     pub fn is_slow(&self) -> bool {
         self.steps_of_byte > 1
     }
 
-    /// The pattern as it was written.
+    /// Returns the source text of the pattern.
     pub fn text(&self) -> &[u8] {
         &self.text
     }
 
-    /// Whether the pattern matches the whole of `text`. Case-sensitive.
+    /// Returns whether the pattern matches all of `text`, case-sensitively.
     pub fn matches(&self, text: &[u8]) -> bool {
         if text.is_empty() {
             return self.text.is_empty();
@@ -241,7 +251,7 @@ enum Element {
     Set(ByteSet),
 }
 
-/// The elements of a pattern. Stars in a row are one star.
+/// Tokenizes a pattern, collapsing consecutive stars into one.
 fn elements(mut pattern: &[u8]) -> impl Iterator<Item = Element> {
     std::iter::from_fn(move || {
         let (element, rest) = match pattern {
@@ -262,7 +272,7 @@ fn elements(mut pattern: &[u8]) -> impl Iterator<Item = Element> {
     })
 }
 
-/// Splits a pattern into its segments. `None` if it has too many elements.
+/// Splits a pattern into segments. Returns `None` if it is too long to match anything.
 fn read(pattern: &[u8]) -> Option<Shape> {
     let mut earlier = Vec::new();
     let mut segment = Segment::Bytes(Vec::new());
@@ -287,8 +297,8 @@ fn read(pattern: &[u8]) -> Option<Shape> {
     Some(Shape::Parts(first, parts.collect(), segment))
 }
 
-/// Parses a class. `class` is the text after `[`. Returns the bytes that match, and the text after
-/// the class.
+/// Parses a character class from the text after its `[`. Returns the set of matching bytes and the
+/// rest of the pattern.
 fn read_class(class: &[u8]) -> (ByteSet, &[u8]) {
     let (mut class, negated) = match class {
         [b'^', rest @ ..] => (rest, true),
@@ -321,7 +331,7 @@ fn read_class(class: &[u8]) -> (ByteSet, &[u8]) {
     (if negated { set.others() } else { set }, class)
 }
 
-/// A set of bytes, one bit each.
+/// A set of byte values, stored as a 256-bit bitmap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ByteSet([u64; 4]);
 
@@ -334,7 +344,7 @@ impl ByteSet {
     }
 
     fn add_range(&mut self, least: i8, most: i8) {
-        // The words begin with these signed bytes.
+        // `start` is the first byte value that each bitmap word covers, interpreted as signed.
         for (word, start) in self.0.iter_mut().zip([0, 64, -128, -64]) {
             let low = i32::from(least) - start;
             let high = i32::from(most) - start;
@@ -344,7 +354,7 @@ impl ByteSet {
         }
     }
 
-    /// The byte of a set that has exactly one.
+    /// Returns the set's only byte, or `None` unless it contains exactly one.
     fn single(&self) -> Option<u8> {
         let at = self.0.iter().position(|word| *word != 0)?;
         let byte = (64 * at) as u8 + self.0[at].trailing_zeros() as u8;
@@ -397,7 +407,8 @@ impl Segment {
         }
     }
 
-    /// The numbers of `?` at its start and at its end, and the elements between them.
+    /// Strips the leading and trailing `?` wildcards, returning their counts and the remaining
+    /// segment.
     fn trim(self) -> ((usize, usize), Segment) {
         let Segment::Sets(sets) = &self else { return ((0, 0), self) };
         let is_any = |set: &&ByteSet| **set == ByteSet::ALL;
@@ -408,7 +419,8 @@ impl Segment {
         ((before, after), bytes.map_or_else(|| Segment::Sets(core.to_vec()), Segment::Bytes))
     }
 
-    /// Whether `text` begins with the segment. `text` must not be shorter.
+    /// Returns whether the segment matches the start of `text`, which must be at least as long as
+    /// the segment.
     fn opens(&self, text: &[u8]) -> bool {
         match self {
             Segment::Bytes(bytes) => text.starts_with(bytes),
@@ -420,13 +432,13 @@ impl Segment {
 /// A segment that is prepared for searching.
 #[derive(Clone, Debug)]
 enum Search {
-    /// It is compared at each position.
+    /// A short segment without a search table, which is tried at every position.
     Short(Segment),
     Bytes(Box<memmem::Finder<'static>>),
     Sets {
         length: usize,
-        /// For each of the 256 bytes, one bit for each element that matches it, in as many words as
-        /// the elements need.
+        /// The Shift-And table. For each of the 256 byte values, it holds a multi-word bitmask of
+        /// the segment elements that match that byte.
         masks: Box<[u64]>,
     },
 }
@@ -457,7 +469,7 @@ impl Search {
         }
     }
 
-    /// The end of the first match in `text`.
+    /// Returns the end offset of the first match in `text`.
     fn find_end(&self, text: &[u8]) -> Option<usize> {
         let (length, masks) = match self {
             Search::Short(segment) => {
@@ -570,8 +582,8 @@ mod tests {
         assert!(!matches(&classes, &text[..5000]));
     }
 
-    /// A matcher that tries each position by itself takes quadratic time or worse for each of
-    /// these.
+    /// A naive matcher that tries every position would take at least quadratic time on each of
+    /// these patterns.
     #[test]
     fn no_pattern_takes_long() {
         let text = vec![b'a'; MAX_TEXT];
@@ -632,7 +644,8 @@ mod tests {
         assert_eq!(prefix(b"a[b]"), Prefix::Opens(b"a"));
     }
 
-    /// The rest of a pattern after its first element, if that is no star and matches the byte.
+    /// Matches `byte` against the pattern's first element, which is not a star, and returns the
+    /// rest of the pattern on success.
     fn match_one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
         match pattern {
             [] => None,
@@ -646,7 +659,7 @@ mod tests {
         }
     }
 
-    /// The definition, exponential where it likes.
+    /// A backtracking reference matcher, which may take exponential time.
     fn slow(pattern: &[u8], text: &[u8]) -> bool {
         match (pattern, text) {
             ([], []) => true,

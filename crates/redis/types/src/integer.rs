@@ -1,12 +1,12 @@
-//! Integers as decimal text.
+//! Strict parsing of decimal integers.
 //!
-//! The rules are those of Redis' `string2ll`: an optional `-`, then digits without a leading zero,
-//! and nothing else. `-0`, `+1`, ` 1` and the empty string are not integers. So each integer has
-//! exactly one text, and a parsed value can be written again byte for byte.
+//! The rules are those of Redis's `string2ll`: an optional `-` followed by digits without a leading
+//! zero. `-0`, `+1`, ` 1` and the empty string are rejected. Each integer therefore has exactly one
+//! representation, and formatting a parsed value reproduces the original bytes.
 
 pub use aryavarth_resp::integer::{MAX_INTEGER_LENGTH, Text, write_i64};
 
-/// The argument or the value is not an integer of 64 bits.
+/// The error for an argument or stored value that is not a 64-bit integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("value is not an integer or out of range")]
 pub struct NotAnInteger;
@@ -22,7 +22,7 @@ pub enum Overflow {
     Decrement,
 }
 
-/// Parses a signed integer. `None` if `text` is not one.
+/// Parses a signed decimal integer, returning `None` if `text` is invalid or out of range.
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
     match text {
         [b'-', digits @ ..] => match parse_u64(digits)? {
@@ -33,7 +33,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
     }
 }
 
-/// Parses an unsigned integer. `None` if `text` is not one.
+/// Parses an unsigned decimal integer, returning `None` if `text` is invalid or out of range.
 pub fn parse_u64(text: &[u8]) -> Option<u64> {
     match text {
         [b'0'] => Some(0),
@@ -50,27 +50,27 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
     }
 }
 
-/// As [`parse_i64`], for callers that need an error.
+/// Like [`parse_i64`], but returns a `Result`.
 ///
 /// # Errors
-/// [`NotAnInteger`].
+/// Returns [`NotAnInteger`] if `text` is invalid or out of range.
 pub fn expect_i64(text: &[u8]) -> Result<i64, NotAnInteger> {
     parse_i64(text).ok_or(NotAnInteger)
 }
 
-/// The result of `INCR` and `INCRBY`.
+/// Computes the result of `INCR` or `INCRBY`.
 ///
 /// # Errors
-/// [`Overflow::Result`].
+/// Returns [`Overflow::Result`] if the sum is out of range.
 pub fn increment(value: i64, amount: i64) -> Result<i64, Overflow> {
     value.checked_add(amount).ok_or(Overflow::Result)
 }
 
-/// The result of `DECR` and `DECRBY`.
+/// Computes the result of `DECR` or `DECRBY`.
 ///
 /// # Errors
-/// [`Overflow::Decrement`] if `amount` is `i64::MIN`, which cannot be negated. [`Overflow::Result`]
-/// if the result is out of range.
+/// Returns [`Overflow::Decrement`] if `amount` is `i64::MIN`, which cannot be negated, and
+/// [`Overflow::Result`] if the result is out of range.
 pub fn decrement(value: i64, amount: i64) -> Result<i64, Overflow> {
     if amount == i64::MIN {
         return Err(Overflow::Decrement);

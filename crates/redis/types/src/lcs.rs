@@ -1,42 +1,42 @@
-//! `LCS`: the longest common subsequence of two values.
+//! Implements `LCS`, the longest common subsequence of two strings, by dynamic programming.
 //!
-//! A table `L` has, in row `i` and column `j`, the length for the first `i` bytes of one value and
-//! the first `j` bytes of the other. If bytes `i` and `j` are equal, the entry is `L(i-1, j-1) +
-//! 1`. Otherwise it is the larger one of `L(i-1, j)` (up) and `L(i, j-1)` (left).
+//! The table entry `L(i, j)` is the LCS length of the first `i` bytes of one string and the first
+//! `j` bytes of the other. If bytes `i` and `j` are equal, it is `L(i-1, j-1) + 1`. Otherwise it is
+//! the larger of `L(i-1, j)` (up) and `L(i, j-1)` (left).
 //!
-//! The subsequence is found on the way back from the last entry. The way follows equal bytes.
-//! Elsewhere it goes up if up is larger, and left otherwise. If there are several longest
-//! subsequences, this order selects the one that Redis returns. The runs of adjacent pairs are the
-//! ranges of `IDX`, the last one first.
+//! The subsequence is recovered by backtracking from the last entry. The path follows the diagonal
+//! where bytes are equal. Elsewhere it moves up if that entry is larger, and left otherwise, which
+//! breaks ties the same way as Redis. The diagonal runs are the ranges that `IDX` returns, from
+//! last to first.
 //!
-//! The way back needs only one bit of each entry: whether up is larger. So this module keeps one
-//! row and these bits, a 32nd of the memory that Redis needs. The limit applies to the memory of
-//! Redis, so that the same requests are refused.
+//! Backtracking needs only one bit per entry: whether up is larger. This module therefore keeps one
+//! row and a bitmap, which take 1/32 of the memory that Redis uses. The size limit is still applied
+//! to Redis's table size, so that the same requests are rejected.
 
 use std::ops::RangeInclusive;
 
-/// The table for two values would be too large.
+/// The error returned when the LCS table for two strings would exceed the memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len")]
 pub struct TooLarge;
 
-/// Number of entries of the table between two calls of [`Proceed`].
+/// Number of table entries computed between calls to the [`Proceed`] callback.
 const STEP: usize = 1 << 16;
 
-/// Called between the steps of the work. Its error ends it.
+/// A callback that is invoked periodically and can cancel the computation by returning an error.
 pub type Proceed<'p, E> = &'p mut dyn FnMut() -> Result<(), E>;
 
-/// A run of bytes that both values have.
+/// A contiguous run of the common subsequence that appears in both strings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Match {
-    /// The position in the first value.
+    /// The run's byte range in the first string.
     pub first: RangeInclusive<usize>,
-    /// The position in the second value.
+    /// The run's byte range in the second string.
     pub second: RangeInclusive<usize>,
 }
 
 impl Match {
-    /// Number of bytes, at least one.
+    /// Returns the length of the run in bytes, which is at least 1.
     pub fn length(&self) -> usize {
         self.first.end() - self.first.start() + 1
     }
@@ -45,24 +45,24 @@ impl Match {
 /// The result of `LCS … IDX`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Matches {
-    /// The runs, the last one first.
+    /// The matching runs, ordered from last to first.
     pub matches: Vec<Match>,
-    /// Length of the whole subsequence, including runs that were left out.
+    /// Length of the whole subsequence, including runs that were too short to be listed.
     pub length: u32,
 }
 
-/// The length of the longest common subsequence. The values must pass the [`check`].
+/// Returns the length of the longest common subsequence. The inputs must have passed [`check`].
 ///
 /// # Errors
-/// Those of `proceed`.
+/// Returns the error from `proceed` if it cancels the computation.
 pub fn length<E>(first: &[u8], second: &[u8], proceed: Proceed<'_, E>) -> Result<u32, E> {
     fill(first, second, proceed, |_, _| ())
 }
 
-/// The longest common subsequence. The values must pass the [`check`].
+/// Returns the longest common subsequence. The inputs must have passed [`check`].
 ///
 /// # Errors
-/// Those of `proceed`.
+/// Returns the error from `proceed` if it cancels the computation.
 pub fn sequence<E>(first: &[u8], second: &[u8], proceed: Proceed<'_, E>) -> Result<Vec<u8>, E> {
     let Matches { mut matches, length } = matches(first, second, 0, proceed)?;
     matches.reverse();
@@ -73,11 +73,11 @@ pub fn sequence<E>(first: &[u8], second: &[u8], proceed: Proceed<'_, E>) -> Resu
     Ok(sequence)
 }
 
-/// The runs of the longest common subsequence that have at least `shortest` bytes. The values must
-/// pass the [`check`].
+/// Returns the runs of the longest common subsequence that are at least `shortest` bytes long. The
+/// inputs must have passed [`check`].
 ///
 /// # Errors
-/// Those of `proceed`.
+/// Returns the error from `proceed` if it cancels the computation.
 pub fn matches<E>(
     first: &[u8],
     second: &[u8],
@@ -95,22 +95,22 @@ pub fn matches<E>(
     Ok(Matches { matches, length })
 }
 
-/// Checks that the table for values of these lengths takes at most `limit` bytes.
+/// Checks that Redis's LCS table for strings of these lengths would fit in `limit` bytes.
 ///
 /// # Errors
-/// [`TooLarge`].
+/// Returns [`TooLarge`] if it would not.
 pub fn check(first: usize, second: usize, limit: u64) -> Result<(), TooLarge> {
     let entries = (first as u64 + 1).checked_mul(second as u64 + 1);
     let bytes = entries.and_then(|entries| entries.checked_mul(4));
     match bytes {
-        // The entries have 32 bits.
+        // The lengths must also fit in the 32-bit table entries.
         Some(bytes) if bytes <= limit && first.max(second) < u32::MAX as usize => Ok(()),
         _ => Err(TooLarge),
     }
 }
 
-/// Fills the table row by row and returns its last entry. Passes to `tell`, for each entry in
-/// order, whether up is larger than left.
+/// Computes the table row by row and returns its last entry. For each entry in order, tells
+/// `report` whether backtracking should move up rather than left.
 fn fill<E>(
     first: &[u8],
     second: &[u8],
@@ -140,7 +140,7 @@ fn fill<E>(
     Ok(row.last().copied().unwrap_or(0))
 }
 
-/// Passes the runs to `tell`, from the last to the first.
+/// Backtracks through the table and passes each matching run to `report`, from last to first.
 fn walk_back(first: &[u8], second: &[u8], ups: &Bits, mut report: impl FnMut(Match)) {
     let mut i = first.len();
     let mut j = second.len();
@@ -244,7 +244,7 @@ mod tests {
         assert_eq!(sequence(&long[..1000], &long[..1000], &mut proceed), Err("ended"));
     }
 
-    /// With the whole table, as Redis has it.
+    /// Computes the LCS with a full table as Redis does, as a reference implementation.
     fn slowly(first: &[u8], second: &[u8]) -> Matches {
         let mut table = vec![vec![0u32; second.len() + 1]; first.len() + 1];
         for i in 1..=first.len() {

@@ -1,27 +1,32 @@
-//! The data types of Redis as pure functions on bytes: how values are stored, what commands
-//! compute, and how Redis exchanges values. This crate uses no sockets and no files.
+//! The Redis data types, implemented as pure functions on bytes. This crate defines how values are
+//! stored, what commands compute from them, and how they are exchanged with Redis.
+//!
+//! The engine stores only byte strings, so every richer type needs an encoding. A small hash, for
+//! example, is packed into a single value, whereas a large one is spread over many records so that
+//! changing a field does not rewrite the whole hash. This crate works only on the data it is given
+//! and opens no sockets or files.
 //!
 //! ```text
 //!  stored bytes ◀─▶ List, Hash, Set, SortedSet, Stream ◀─▶ rdb::Object ◀─▶ DUMP, dump.rdb, JSON
 //! ```
 //!
-//! Results are those of Redis 7.2 on x86-64, or of the release that a file names. The texts of
-//! errors are those of Redis, without the `ERR ` that precedes them on the wire.
+//! Results match Redis 7.2 on x86-64, unless a module names another release. Error messages are the
+//! same as in Redis, without the `ERR ` prefix that is added on the wire.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `types` | the trait of all collections, and the table of types |
+//! | `types` | the trait shared by all collections, and the table of types |
 //! | `validity` | the rules that a value satisfies in every format |
 //! | `list`, `hash`, `set`, `sorted_set`, `stream` | each type, packed into one value |
-//! | `module` | all further types: their trait, and their stored form |
-//! | `elements`, `chunks` | large collections with a record for each element; long strings in chunks |
-//! | `catalog` | libraries of functions and definitions of indexes, as they are stored |
-//! | `dump` | all keys of a snapshot of the store, in pieces |
-//! | `footprint` | the bytes that a value counts for `maxmemory` |
+//! | `module` | the trait and storage format for all other types |
+//! | `elements`, `chunks` | large collections with one record per element, and long strings split into chunks |
+//! | `catalog` | the storage format of function libraries and index definitions |
+//! | `dump` | incremental reading of all keys in a snapshot of the store |
+//! | `footprint` | the size that a value counts towards `maxmemory` |
 //! | `rdb` | the format of `DUMP` and `dump.rdb` |
 //! | `integer`, `float`, `bits`, `bitfield`, `range`, `lcs`, `digest`, `hyperloglog` | operations on strings |
-//! | `score`, `geo`, `glob`, `time_to_live` | scores, points on the earth, patterns, lifetimes |
-//! | `table`, `packing`, `listpack`, `picks` | shared by the types |
+//! | `score`, `geo`, `glob`, `time_to_live` | scores, geographic coordinates, glob patterns and expiration times |
+//! | `table`, `packing`, `listpack`, `picks` | building blocks shared by the types |
 
 #![allow(missing_docs, reason = "only crates of this workspace use it")]
 

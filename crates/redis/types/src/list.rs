@@ -1,11 +1,12 @@
-//! Lists: items in order, packed into one record.
+//! The list type, with its items packed in order into a single record.
 //!
 //! ```text
 //!  [count u32 LE] [length][item][length] [length][item][length] …
 //! ```
 //!
-//! The length is a LEB128 number. Behind the item, its bytes stand in reverse order. So a list can
-//! be read from both ends, and reading a few items does not decode the others.
+//! Each item's length is stored as LEB128 before the item, and again with its bytes reversed after
+//! it. A list can therefore be read from either end, and reading a few items does not require
+//! decoding the rest.
 
 use std::ops::Range;
 
@@ -15,7 +16,7 @@ use super::rdb::Object;
 use super::types::{Collection, Exchange, ValueType};
 use super::validity::{self, Defect};
 
-/// Maximum bytes of a packed length: enough for 32 bits.
+/// Maximum size in bytes of a LEB128-encoded item length, which is enough for 32 bits.
 const MAX_WIDTH: usize = 5;
 /// Maximum size, in bytes, of a list that Redis stores as a `listpack`: the default of
 /// `list-max-listpack-size`.
@@ -27,7 +28,7 @@ pub enum End {
     Right,
 }
 
-/// The items of a list, or some of them in a row.
+/// A double-ended iterator over consecutive items of a packed list.
 #[derive(Clone, Debug, Default)]
 pub struct Items<'a> {
     count: usize,
@@ -35,12 +36,12 @@ pub struct Items<'a> {
 }
 
 impl<'a> Items<'a> {
-    /// The items of a stored list.
+    /// Creates an iterator over all items of an encoded list.
     pub fn of(bytes: &'a [u8]) -> Items<'a> {
         split(bytes).map_or_else(Items::default, |(count, packed)| Items { count, packed })
     }
 
-    /// Where item `index` begins in the packed bytes. It is looked for from the nearer end.
+    /// Returns the byte offset of the item at `index`, scanning from whichever end is nearer.
     fn offset(&self, index: usize) -> usize {
         let mut rest = self.clone();
         if index <= self.count / 2 {
@@ -57,12 +58,12 @@ impl<'a> Items<'a> {
         start..self.offset(range.end).max(start)
     }
 
-    /// The items with these indexes, which must exist.
+    /// Returns the items in an index range, which must be in bounds.
     pub fn range(&self, range: Range<usize>) -> Items<'a> {
         Items { count: range.len(), packed: &self.packed[self.offsets(&range)] }
     }
 
-    /// The items at an end, beginning with the outermost.
+    /// Iterates over the items starting from the given end of the list.
     pub fn from_end(self, end: End) -> impl Iterator<Item = &'a [u8]> {
         let mut items = self;
         std::iter::from_fn(move || match end {
@@ -101,14 +102,15 @@ impl DoubleEndedIterator for Items<'_> {
     }
 }
 
-/// The number of items of a stored list, and the packed items. `None` if there cannot be so many.
+/// Splits an encoded list into its item count and packed items. Returns `None` if the data is too
+/// short for that count.
 fn split(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let (count, packed) = bytes.split_first_chunk()?;
     let count = u32::from_le_bytes(*count) as usize;
     (count <= packed.len() / 2).then_some((count, packed))
 }
 
-/// A length, and the number of its bytes.
+/// Decodes a LEB128 length and returns it with the number of bytes it occupied.
 fn unpack_length<'a>(bytes: impl Iterator<Item = &'a u8>) -> Option<(usize, usize)> {
     let mut length = 0;
     for (number, byte) in bytes.take(MAX_WIDTH).enumerate() {
@@ -153,12 +155,12 @@ impl List {
         self.count
     }
 
-    /// Length of the stored list, in bytes.
+    /// Returns the encoded length of the list in bytes.
     pub fn stored_len(&self) -> usize {
         size_of::<u32>() + self.packed.len()
     }
 
-    /// Adds items at an end, one after the other: the last one becomes the outermost.
+    /// Pushes the items onto `end` one by one, so that the last item ends up outermost.
     pub fn push<'i>(&mut self, end: End, items: impl DoubleEndedIterator<Item = &'i [u8]>) {
         let mut count = 0;
         let mut add = |item: &[u8], into: &mut Vec<u8>| {
@@ -177,7 +179,7 @@ impl List {
         self.count += count;
     }
 
-    /// Replaces the items with these indexes, which must exist, by `items`.
+    /// Replaces the items in `range`, which must be in bounds, with `items`.
     pub fn splice<'i>(&mut self, range: Range<usize>, items: impl IntoIterator<Item = &'i [u8]>) {
         let offsets = self.items().offsets(&range);
         let mut packed = Vec::new();
@@ -190,7 +192,7 @@ impl List {
         self.count = self.count - range.len() + count;
     }
 
-    /// Removes up to `count` items at an end.
+    /// Removes up to `count` items from the given end.
     pub fn trim(&mut self, end: End, count: usize) {
         let count = count.min(self.count);
         let range = match end {
@@ -200,8 +202,7 @@ impl List {
         self.splice(range, []);
     }
 
-    /// Removes up to `most` items that are equal to `item`, those nearest to an end. Returns how
-    /// many.
+    /// Removes up to `most` occurrences of `item`, starting from `end`. Returns the number removed.
     pub fn remove_equal(&mut self, item: &[u8], end: End, most: usize) -> usize {
         let equal = self.items().filter(|other| *other == item).count();
         let removed = equal.min(most);
@@ -242,7 +243,8 @@ impl Collection for List {
 
     fn encode(&self, into: &mut Vec<u8>) {
         into.reserve(self.stored_len());
-        // Fewer items than bytes, of which there are less than 2^32.
+        // The count fits in a `u32`, because a list has fewer items than bytes and fewer than 2^32
+        // bytes.
         into.extend_from_slice(&(self.count as u32).to_le_bytes());
         into.extend_from_slice(&self.packed);
     }
@@ -267,9 +269,9 @@ impl Collection for List {
 }
 
 impl List {
-    /// Whether Redis would store it as a `listpack`.
+    /// Returns whether Redis would store this list as a `listpack`.
     fn is_compact(&self) -> bool {
-        // The header and the end of a listpack have 7 bytes.
+        // A listpack's header and terminator take 7 bytes.
         let mut size = 7;
         self.items().all(|item| {
             size += listpack_size(item);
@@ -294,7 +296,7 @@ impl Exchange for List {
         Some(list)
     }
 
-    /// Checks the lengths before and behind each item, and the number of items.
+    /// Validates the item count and the lengths stored before and after each item.
     fn admit(self) -> Result<List, Defect> {
         let mut rest = &self.packed[..];
         let mut count = 0;
@@ -313,7 +315,7 @@ impl Exchange for List {
     }
 }
 
-/// Bytes that an item takes in a `listpack` of Redis.
+/// Returns the number of bytes that an item occupies in a Redis `listpack`.
 fn listpack_size(item: &[u8]) -> usize {
     let size = match integer::parse_i64(item) {
         Some(0..=127) => 1,
@@ -326,12 +328,12 @@ fn listpack_size(item: &[u8]) -> usize {
         None if item.len() < 4096 => 2 + item.len(),
         None => 5 + item.len(),
     };
-    // Behind it stands its size, in groups of 7 bits.
+    // Each item is followed by its own size, encoded with 7 bits per byte.
     size + if size < 128 { 1 } else { 2 }
 }
 
-/// The items from `start` to `stop`, both included, of a list with `count` items. Negative indexes
-/// count from the end.
+/// Converts the inclusive indexes `start` and `stop` into a range within a list of `count` items.
+/// Negative indexes count from the end.
 pub fn resolve(start: i64, stop: i64, count: usize) -> Range<usize> {
     let count = count as i64;
     let from_front = |index: i64| if index < 0 { index.saturating_add(count) } else { index };
@@ -340,7 +342,8 @@ pub fn resolve(start: i64, stop: i64, count: usize) -> Range<usize> {
     if start > stop { 0..0 } else { start as usize..stop as usize + 1 }
 }
 
-/// The index of an item, which may count from the end.
+/// Resolves an index into a list of `count` items, where negative values count from the end.
+/// Returns `None` if it is out of range.
 pub fn index(index: i64, count: usize) -> Option<usize> {
     let index = if index < 0 { index.checked_add_unsigned(count as u64)? } else { index };
     usize::try_from(index).ok().filter(|index| *index < count)

@@ -1,4 +1,4 @@
-//! Listpacks: packed sequences of integers and texts, in the format of Redis.
+//! Redis's listpack format, a packed sequence of integers and strings.
 //!
 //! ```text
 //!  ┌─────────────┬────────────┬───────────────────────────────────────┬──────┐
@@ -11,25 +11,25 @@
 //!   0xf1 … 0xf4    integer of 16, 24, 32, 64 bits           0xf0 l:32       longer text
 //! ```
 //!
-//! Numbers are little-endian. The length behind an item is written in groups of 7 bits, so that
-//! Redis can also read backwards. The number of items is 65535 if there are more.
+//! Numbers are little-endian. Each item is followed by a trailing length, encoded with 7 bits per
+//! byte, which lets Redis iterate backwards. The item count in the header saturates at 65535.
 //!
-//! If an item has exactly 16,383, 2,097,151 or 268,435,455 bytes, older releases of Redis pad the
-//! length behind it with a leading zero byte. Redis 8.8 refuses this padding, so both forms are
-//! read here, and the shorter one is written.
+//! For items of exactly 16,383, 2,097,151 or 268,435,455 bytes, older Redis releases pad the
+//! trailing length with a leading zero byte, which Redis 8.8 rejects. This module reads both forms
+//! and writes the unpadded one.
 
 use std::borrow::Cow;
 
 use crate::integer;
 
-/// Where the first item begins.
+/// Length of the listpack header in bytes, and thus the offset of the first item.
 pub const HEADER: usize = 6;
 const END: u8 = 0xff;
 const SHORTEST: usize = HEADER + 1;
-/// The lengths of items, in bytes, that older releases of Redis pad.
+/// The item sizes in bytes for which older Redis releases pad the trailing length.
 const PADDED: [usize; 3] = [(1 << 14) - 1, (1 << 21) - 1, (1 << 28) - 1];
 
-/// An integer or a text. A text that is an integer is stored as one.
+/// A listpack item. A string that represents an integer is stored as an integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Item<'a> {
     Integer(i64),
@@ -41,7 +41,7 @@ impl<'a> Item<'a> {
         integer::parse_i64(text).map_or(Item::Text(text), Item::Integer)
     }
 
-    /// The integer. Other programs may have stored it as a text.
+    /// Returns the item's integer value, parsing it if another program stored it as a string.
     pub fn integer(self) -> Option<i64> {
         match self {
             Item::Integer(number) => Some(number),
@@ -61,23 +61,23 @@ impl<'a> Item<'a> {
     }
 }
 
-/// A listpack without items.
+/// The encoding of an empty listpack.
 pub const EMPTY: &[u8] = &[SHORTEST as u8, 0, 0, 0, 0, 0, END];
 
-/// A listpack without items, for [`append`].
+/// Returns a new, empty listpack that can be extended with [`append`].
 pub fn empty() -> Vec<u8> {
     EMPTY.to_vec()
 }
 
-/// The listpack with which `bytes` begin, and the bytes that follow it.
+/// Splits `bytes` into the leading listpack and the data that follows it.
 pub fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let length = u32::from_le_bytes(*bytes.first_chunk()?) as usize;
     let (pack, rest) = bytes.split_at_checked(length)?;
     (length >= SHORTEST && pack.last() == Some(&END)).then_some((pack, rest))
 }
 
-/// Whether each byte of a listpack is right: the lengths before, between and behind the items, and
-/// their number.
+/// Returns whether a listpack is fully well-formed, checking its total length, its item count, and
+/// each item's header and trailing length.
 pub fn is_valid(pack: &[u8]) -> bool {
     let Some((_, [])) = split(pack) else { return false };
     let mut rest = &pack[HEADER..];
@@ -104,12 +104,13 @@ pub fn is_valid(pack: &[u8]) -> bool {
     rest.len() == 1 && (count == u16::MAX || usize::from(count) == found)
 }
 
-/// Returns whether the length behind an item of `length` bytes is padded. `behind` begins with it.
+/// Returns whether the trailing length of a `length`-byte item is padded. `behind` starts at that
+/// trailing length.
 fn is_padded(length: usize, behind: &[u8]) -> bool {
     length >= PADDED[0] && PADDED.contains(&length) && behind.first() == Some(&0)
 }
 
-/// Encodes a listpack again without padded lengths. Returns `None` if it has none.
+/// Re-encodes a listpack to remove padded trailing lengths. Returns `None` if it contains none.
 pub fn without_padding(pack: &[u8]) -> Option<Vec<u8>> {
     if pack.len() <= PADDED[0] {
         return None;
@@ -139,14 +140,14 @@ pub fn append<'a>(pack: &mut Vec<u8>, items: impl IntoIterator<Item = Item<'a>>)
     close(pack, added);
 }
 
-/// Appends items of another listpack as they are encoded there.
+/// Appends already encoded items copied from another listpack.
 pub fn append_encoded(pack: &mut Vec<u8>, items: &[u8]) {
     pack.pop();
     pack.extend_from_slice(items);
     close(pack, Items { pack: items, position: 0 }.count());
 }
 
-/// Writes the end and the header after `added` items were appended.
+/// Writes the terminator and updates the header after `added` items were appended.
 fn close(pack: &mut Vec<u8>, added: usize) {
     pack.push(END);
     let count = usize::from(u16::from_le_bytes([pack[4], pack[5]])) + added;
@@ -159,7 +160,7 @@ fn close(pack: &mut Vec<u8>, added: usize) {
 pub fn replace(pack: &mut Vec<u8>, position: usize, number: i64) {
     let found = pack.get(position..).and_then(decode);
     let Some(length) = found.map(|(_, length)| length) else { return };
-    // Most counts and flags have one byte, before and after.
+    // Fast path for counts and flags, whose old and new values usually both fit in one byte.
     if length == 1 && (0..=127).contains(&number) {
         pack[position] = number as u8;
         return;
@@ -176,7 +177,7 @@ fn write_length(pack: &mut [u8]) {
     pack[..4].copy_from_slice(&length.to_le_bytes());
 }
 
-/// The items of a listpack in order. Ends early if the bytes are malformed.
+/// An iterator over the items of a listpack. It stops early if the data is malformed.
 #[derive(Clone, Debug)]
 pub struct Items<'a> {
     pack: &'a [u8],
@@ -188,22 +189,22 @@ impl<'a> Items<'a> {
         Items { pack, position: HEADER }
     }
 
-    /// Where the next item begins.
+    /// Returns the byte offset of the next item.
     pub fn position(&self) -> usize {
         self.position
     }
 
-    /// The next item, if it is an integer.
+    /// Consumes the next item and returns its value if it is an integer.
     pub fn integer(&mut self) -> Option<i64> {
         self.next()?.integer()
     }
 
-    /// The next item as a number of items. 0 if it is none.
+    /// Consumes the next item as a count. Returns 0 if it is missing or not a non-negative integer.
     pub fn number(&mut self) -> usize {
         self.integer().and_then(|number| usize::try_from(number).ok()).unwrap_or(0)
     }
 
-    /// Skips items. `None` if there are fewer.
+    /// Skips `count` items. Returns `None` if fewer remain.
     pub fn pass(&mut self, count: usize) -> Option<()> {
         (0..count).try_for_each(|_| self.next().map(drop))
     }
@@ -221,7 +222,8 @@ impl<'a> Iterator for Items<'a> {
     }
 }
 
-/// The item with which `bytes` begin, and the length of its header and data.
+/// Decodes the item at the start of `bytes` and returns it with its encoded size, excluding the
+/// trailing length.
 pub fn decode(bytes: &[u8]) -> Option<(Item<'_>, usize)> {
     let (first, rest) = bytes.split_first()?;
     let text = |header: usize, length: usize| {
@@ -252,14 +254,14 @@ fn decode_integer(bytes: &[u8], length: usize) -> Option<(Item<'_>, usize)> {
     Some((Item::Integer(signed(bytes.get(..length)?)), length + 1))
 }
 
-/// A signed integer of up to 8 bytes, little-endian.
+/// Decodes a little-endian signed integer of up to 8 bytes.
 pub fn signed(bytes: &[u8]) -> i64 {
     let mut wide = [0; 8];
     wide[8 - bytes.len()..].copy_from_slice(bytes);
     i64::from_le_bytes(wide) >> (64 - 8 * bytes.len())
 }
 
-/// Appends an item, and the length behind it.
+/// Appends an encoded item, followed by its trailing length.
 pub fn encode(item: Item<'_>, out: &mut Vec<u8>) {
     let start = out.len();
     match item {
@@ -269,7 +271,7 @@ pub fn encode(item: Item<'_>, out: &mut Vec<u8>) {
     write_back_length(out.len() - start, out);
 }
 
-/// Appends the length that stands behind an item.
+/// Appends the trailing length that follows each item.
 fn write_back_length(length: usize, out: &mut Vec<u8>) {
     let groups = back_length(length);
     for group in (0..groups).rev() {
@@ -306,7 +308,8 @@ fn encode_text(text: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(text);
 }
 
-/// Number of bytes that hold the length behind an item. The limits are those of Redis 8.8.
+/// Returns the number of bytes needed for the trailing length of a `length`-byte item, using the
+/// thresholds of Redis 8.8.
 pub fn back_length(length: usize) -> usize {
     match length {
         0..=127 => 1,
@@ -360,7 +363,7 @@ mod tests {
         let mut pack = empty();
         append(&mut pack, [Item::of(b"name"), Item::Integer(5000), Item::Text(&[b'x'; 200])]);
         assert!(is_valid(&pack) && is_valid(EMPTY));
-        // Lengths and the number of items.
+        // Corrupt the length fields and the item count, one byte at a time.
         for place in [0, 3, 4, 5, 6, 11, 15, 16, pack.len() - 3, pack.len() - 2, pack.len() - 1] {
             let mut changed = pack.clone();
             changed[place] ^= 1;

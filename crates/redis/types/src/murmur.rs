@@ -1,4 +1,4 @@
-//! MurmurHash64A, on which stored values of Redis depend.
+//! The MurmurHash64A hash function, which Redis's stored value formats depend on.
 
 const MULTIPLIER: u64 = 0xc6a4_a793_5bd1_e995;
 

@@ -1,11 +1,11 @@
-//! Numbers and strings in the bytes of packed collections.
+//! The varint and string encodings used inside packed collections.
 //!
 //! ```text
 //!  number   7 bits in each byte, lowest first; the high bit is set if another byte follows (LEB128)
 //!  string   its bytes; its length stands before it, or at the beginning of the element
 //! ```
 
-/// Maximum length of a number, in bytes.
+/// Maximum length of a 64-bit varint, in bytes.
 const LONGEST_NUMBER: usize = 10;
 
 pub fn write_number(into: &mut Vec<u8>, mut number: u64) {
@@ -16,7 +16,7 @@ pub fn write_number(into: &mut Vec<u8>, mut number: u64) {
     into.push(number as u8);
 }
 
-/// Takes a number from the beginning of `from`. `None` if there is none.
+/// Consumes a varint from the start of `from`. Returns `None` if it is truncated or too long.
 #[inline]
 pub fn read_number(from: &mut &[u8]) -> Option<u64> {
     let bytes = *from;
@@ -35,13 +35,13 @@ pub fn read_number(from: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// Takes a length from the beginning of `from`. `None` if there is none.
+/// Consumes a varint length from the start of `from`. Returns `None` if it is malformed.
 #[inline]
 pub fn read_length(from: &mut &[u8]) -> Option<usize> {
     usize::try_from(read_number(from)?).ok()
 }
 
-/// Takes `length` bytes from the beginning of `from`. `None` if there are fewer.
+/// Consumes `length` bytes from the start of `from`. Returns `None` if fewer are available.
 #[inline]
 pub fn read_bytes<'a>(from: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
     let (bytes, rest) = from.split_at_checked(length)?;
@@ -49,7 +49,7 @@ pub fn read_bytes<'a>(from: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
     Some(bytes)
 }
 
-/// A signed number as an unsigned one that is small if the number is near zero.
+/// Zigzag-encodes a signed integer, so that values near zero become small unsigned numbers.
 pub fn fold_sign(number: i64) -> u64 {
     ((number << 1) ^ (number >> 63)).cast_unsigned()
 }

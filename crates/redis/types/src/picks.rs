@@ -1,9 +1,9 @@
-//! Random positions, for `HRANDFIELD`, `SRANDMEMBER`, `ZRANDMEMBER` and `SPOP`.
+//! Random sampling of element positions for `HRANDFIELD`, `SRANDMEMBER`, `ZRANDMEMBER` and `SPOP`.
 
 use fastrand::Rng;
 
-/// `count` different positions below `length`, ascending; all of them if there are fewer. Each
-/// choice has the same probability.
+/// Uniformly samples `count` distinct positions below `length`, in ascending order. Returns all
+/// positions if `count` exceeds `length`.
 pub fn distinct(count: usize, length: usize, random: &mut Rng) -> Vec<usize> {
     if count == 1 && length > 0 {
         return vec![random.usize(..length)];
@@ -11,7 +11,7 @@ pub fn distinct(count: usize, length: usize, random: &mut Rng) -> Vec<usize> {
     let mut missing = count.min(length);
     let mut picked = Vec::with_capacity(missing);
     for position in 0..length {
-        // Knuth's algorithm S.
+        // This is selection sampling (Knuth's Algorithm S).
         if random.usize(..length - position) < missing {
             picked.push(position);
             missing -= 1;
@@ -23,7 +23,7 @@ pub fn distinct(count: usize, length: usize, random: &mut Rng) -> Vec<usize> {
     picked
 }
 
-/// The items at ascending positions.
+/// Yields the items at the given positions, which must be in ascending order.
 pub fn at<I: Iterator>(positions: &[usize], items: I) -> impl Iterator<Item = I::Item> {
     let mut items = items;
     let mut next = 0;

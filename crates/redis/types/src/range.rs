@@ -1,4 +1,4 @@
-//! `GETRANGE` and `SETRANGE`: which bytes of a value an index refers to.
+//! Resolves the byte offsets of `GETRANGE` and `SETRANGE`.
 //!
 //! ```text
 //!   h   e   l   l   o          GETRANGE 1 3  ▶ ell      both ends belong to the range;
@@ -8,7 +8,7 @@
 
 use std::ops::Range;
 
-/// Why a value cannot be overwritten from an offset.
+/// An error from writing to a string at an offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RangeError {
     /// The offset is negative.
@@ -19,12 +19,12 @@ pub enum RangeError {
     TooLong,
 }
 
-/// The bytes from `start` to `end`, both included, of a value of `length` bytes. Negative indexes
-/// count from the end.
+/// Converts the inclusive indexes `start` and `end` into a byte range within a value of `length`
+/// bytes. Negative indexes count from the end.
 ///
-/// As in Redis, an end before the first byte counts as the first byte. The exception is a range
-/// with two negative indexes in the wrong order, which is empty. So in a value of five bytes, `-100
-/// -99` is the first one.
+/// As in Redis, an index before the start is clamped to the first byte, so `-100 -99` selects the
+/// first byte of a five-byte value. The exception is two negative indexes in reverse order, which
+/// always give an empty range.
 pub fn resolve(start: i64, end: i64, length: usize) -> Range<usize> {
     let length = length as i64;
     if length == 0 || (start < 0 && end < 0 && start > end) {
@@ -35,22 +35,22 @@ pub fn resolve(start: i64, end: i64, length: usize) -> Range<usize> {
     if start > end { 0..0 } else { start as usize..end as usize + 1 }
 }
 
-/// Converts an index that may count from the end. An index before the first byte becomes 0.
+/// Converts a possibly negative index into an offset from the start, clamping it to at least 0.
 pub(super) fn from_the_front(index: i64, length: i64) -> i64 {
     if index < 0 { (length + index).max(0) } else { index }
 }
 
-/// The first of `count` bytes that are written at `offset`.
+/// Validates a write of `count` bytes at `offset` and returns the offset as a `usize`.
 ///
 /// # Errors
-/// If the offset is negative, or the value would be longer than `longest`.
+/// Fails if the offset is negative or the value would grow beyond `longest` bytes.
 pub fn check_offset(offset: i64, count: usize, longest: usize) -> Result<usize, RangeError> {
     let offset = usize::try_from(offset).map_err(|_| RangeError::Offset)?;
     check_growth(offset, count, longest)?;
     Ok(offset)
 }
 
-/// Writes `bytes` into `value` at `offset`. If the value ends before, zeros fill the gap.
+/// Writes `bytes` into `value` at `offset`, padding with zeros if the value is shorter than that.
 pub fn overwrite(value: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     let end = offset + bytes.len();
     if value.len() < end {
@@ -62,7 +62,7 @@ pub fn overwrite(value: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
 /// Checks that a value of `length` bytes may grow by `more` bytes.
 ///
 /// # Errors
-/// [`RangeError::TooLong`] if it would be longer than `longest`.
+/// Returns [`RangeError::TooLong`] if the result would exceed `longest` bytes.
 pub fn check_growth(length: usize, more: usize, longest: usize) -> Result<(), RangeError> {
     match length.checked_add(more) {
         Some(total) if total <= longest => Ok(()),

@@ -1,25 +1,27 @@
-//! Scores: the numbers of sorted sets, as text.
+//! Parses sorted set scores.
 //!
-//! A score is what C's `strtod` reads: `1`, `-.5`, `1e3`, `0x1p4`, `inf`. It is not `nan`.
+//! The syntax is that of C's `strtod`, for example `1`, `-.5`, `1e3`, `0x1p4` and `inf`, except
+//! that `nan` is rejected.
 
-/// A number, and whether its text was too large or too small for an `f64`.
+/// A parsed number, and whether it overflowed or underflowed the range of an `f64`.
 struct Number {
     value: f64,
     is_out_of_range: bool,
 }
 
-/// Parses a score. `None` if `text` is not a number, or out of range.
+/// Parses a score. Returns `None` if `text` is not a number or is out of range.
 pub fn parse(text: &[u8]) -> Option<f64> {
     read(text).filter(|number| !number.is_out_of_range).map(|number| number.value)
 }
 
-/// Parses an end of a range of scores. As in Redis, spaces may precede it, an empty text is 0, and
-/// a number out of range becomes infinity or 0.
+/// Parses one bound of a score range. As in Redis, leading whitespace is allowed, an empty string
+/// means 0, and out-of-range numbers become infinity or 0.
 pub fn parse_bound(text: &[u8]) -> Option<f64> {
     read_loosely(text).map(|number| number.value)
 }
 
-/// Parses what `SORT` compares. As in Redis, spaces may precede the number, and an empty text is 0.
+/// Parses a numeric sort key for `SORT`. As in Redis, leading whitespace is allowed and an empty
+/// string means 0.
 pub fn parse_weight(text: &[u8]) -> Option<f64> {
     read_loosely(text).filter(|number| !number.is_out_of_range).map(|number| number.value)
 }
@@ -51,7 +53,7 @@ fn read(text: &[u8]) -> Option<Number> {
     Some(Number { value: sign * value, is_out_of_range })
 }
 
-/// Reads hexadecimal digits, maybe with a point, and maybe with an exponent of two after `p`.
+/// Parses a hexadecimal float with an optional fraction and an optional binary exponent after `p`.
 fn read_hexadecimal(text: &[u8]) -> Option<f64> {
     let (digits, exponent) = match text.iter().position(|byte| byte.eq_ignore_ascii_case(&b'p')) {
         Some(place) => {
@@ -162,7 +164,8 @@ mod tests {
 
     #[test]
     fn long_mantissas_are_rounded_once() {
-        // 2^53 + 1 is halfway between two numbers; what follows decides.
+        // 2^53 + 1 is exactly halfway between two doubles, so any further digits decide the
+        // rounding.
         assert_eq!(parse(b"0x20000000000001"), Some(9_007_199_254_740_992.0));
         assert_eq!(parse(b"0x20000000000001.00001"), Some(9_007_199_254_740_994.0));
     }

@@ -1,4 +1,5 @@
-//! Named elements in the order of their insertion: a hash or a set while a command changes it.
+//! An insertion-ordered table of named elements, which represents a hash or set while a command
+//! modifies it.
 //!
 //! ```text
 //!  bytes   │ the packed collection      │ strings that the command adds …
@@ -7,16 +8,17 @@
 //!  index   hash of a name ─▶ number of a row         built by the second search of a long table
 //! ```
 //!
-//! So a collection is read without an allocation for each element. A command that changes one
-//! element searches all names, which costs less than an index. A command that changes many needs
+//! Rows point into one shared buffer, so decoding a collection needs no allocation per element. The
+//! hash index is built lazily. A command that changes one element simply scans the names, which is
+//! cheaper than building the index, while a command that changes many uses the index and so runs in
 //! linear time.
 
 use std::hash::{BuildHasher, RandomState};
 
-/// Maximum number of rows that are always searched without an index.
+/// Tables with up to this many rows are always searched linearly, without an index.
 const SHORT: usize = 32;
 
-/// A string in the bytes of a table.
+/// The location of a string within a table's buffer.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Span {
     start: usize,
@@ -24,7 +26,7 @@ pub struct Span {
 }
 
 impl Span {
-    /// The span of `length` bytes that ends at `end`.
+    /// Returns the span of `length` bytes that ends at offset `end`.
     pub fn before(end: usize, length: usize) -> Span {
         Span { start: end - length, end }
     }
@@ -37,26 +39,29 @@ struct Row<T> {
     is_removed: bool,
 }
 
-/// Elements with a name and a content. No two have the same name.
+/// An insertion-ordered map from unique byte-string names to values of type `T`.
 #[derive(Clone, Debug, Default)]
 pub struct Table<T> {
     bytes: Vec<u8>,
     rows: Vec<Row<T>>,
     removed: usize,
-    /// Whether a long table was searched without an index.
+    /// Whether this large table has already been scanned once, in which case the next lookup builds
+    /// the index.
     was_searched: bool,
     index: Option<Index>,
 }
 
 impl<T: Copy> Table<T> {
-    /// An empty table with the strings in `bytes`, and memory for `length` elements.
+    /// Creates a table with no rows and capacity for `length` elements, whose buffer starts as a
+    /// copy of `bytes`.
     pub fn over(bytes: &[u8], length: usize) -> Table<T> {
-        // Most commands add an element or two.
+        // Reserve some slack, because most commands add an element or two.
         let mut copy = Vec::with_capacity(bytes.len() + 128);
         copy.extend_from_slice(bytes);
         Table {
             bytes: copy,
-            // Each element has a byte or more, so malformed lengths allocate little.
+            // Cap the capacity at the input length, so that a corrupt count cannot cause a huge
+            // allocation.
             rows: Vec::with_capacity(length.min(bytes.len()) + 2),
             removed: 0,
             was_searched: false,
@@ -72,7 +77,7 @@ impl<T: Copy> Table<T> {
         self.len() == 0
     }
 
-    /// Adds a string, to which a name or a content can refer.
+    /// Appends a string to the table's buffer and returns its span, for use as a name or value.
     pub fn add_text(&mut self, text: &[u8]) -> Span {
         self.bytes.extend_from_slice(text);
         Span::before(self.bytes.len(), text.len())
@@ -83,7 +88,7 @@ impl<T: Copy> Table<T> {
         &self.bytes[span.start..span.end]
     }
 
-    /// Adds an element whose name the table lacks.
+    /// Appends an element, whose name must not already be in the table.
     pub fn push(&mut self, name: Span, content: T) {
         let row = self.rows.len();
         self.rows.push(Row { name, content, is_removed: false });
@@ -95,7 +100,7 @@ impl<T: Copy> Table<T> {
         }
     }
 
-    /// The row of the element with this name.
+    /// Returns the row index of the element named `name`, if it exists.
     pub fn find(&mut self, name: &[u8]) -> Option<usize> {
         if self.index.is_none() && self.rows.len() > SHORT {
             if self.was_searched {
@@ -114,12 +119,12 @@ impl<T: Copy> Table<T> {
         !row.is_removed && self.text(row.name) == name
     }
 
-    /// The name of a row that [`find`](Table::find) has returned.
+    /// Returns the name in a row found by [`find`](Table::find).
     pub fn name(&self, row: usize) -> &[u8] {
         self.text(self.rows[row].name)
     }
 
-    /// The content of a row that [`find`](Table::find) has returned.
+    /// Returns the value in a row found by [`find`](Table::find).
     pub fn content(&self, row: usize) -> T {
         self.rows[row].content
     }
@@ -134,7 +139,7 @@ impl<T: Copy> Table<T> {
         self.removed += 1;
     }
 
-    /// Removes all elements that `keep` does not accept. It is called in the order of insertion.
+    /// Keeps only the elements for which `keep` returns `true`, visiting them in insertion order.
     pub fn retain(&mut self, mut keep: impl FnMut(T) -> bool) {
         for row in self.rows.iter_mut().filter(|row| !row.is_removed) {
             row.is_removed = !keep(row.content);
@@ -142,7 +147,7 @@ impl<T: Copy> Table<T> {
         }
     }
 
-    /// The names and contents, in the order of insertion.
+    /// Iterates over the names and values in insertion order.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], T)> + Clone {
         let rows = self.rows.iter().filter(|row| !row.is_removed);
         rows.map(move |row| (self.text(row.name), row.content))
@@ -162,12 +167,13 @@ impl<T: Copy> Table<T> {
 #[derive(Clone, Debug)]
 struct Index {
     hasher: RandomState,
-    /// Numbers of rows, plus one; 0 for a free slot. At most half of the slots are taken.
+    /// Each slot holds a row index plus one, or 0 if it is free. At most half of the slots are
+    /// occupied.
     slots: Vec<u32>,
 }
 
 impl Index {
-    /// An empty index, with room for twice as many rows.
+    /// Creates an empty index with capacity for at least twice `count` rows.
     fn for_rows(count: usize) -> Index {
         let slots = vec![0; (4 * count).next_power_of_two()];
         Index { hasher: RandomState::new(), slots }
@@ -183,11 +189,11 @@ impl Index {
         while self.slots[slot] != 0 {
             slot = (slot + 1) & mask;
         }
-        // No record has 2³² elements.
+        // The cast cannot overflow, because a record holds fewer than 2³² elements.
         self.slots[slot] = row as u32 + 1;
     }
 
-    /// The rows that may have this name.
+    /// Iterates over the rows in the probe sequence for `name`.
     fn candidates(&self, name: &[u8]) -> impl Iterator<Item = usize> {
         let first = self.hasher.hash_one(name) as usize;
         let count = self.slots.len();

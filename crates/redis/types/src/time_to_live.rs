@@ -1,8 +1,8 @@
-//! Expiry times: converts the arguments of clients to deadlines, and deadlines to the time that is
-//! left.
+//! Converts the expiration arguments of commands into deadlines, and deadlines into remaining
+//! times.
 //!
-//! A deadline is a time of the store's expiry clock in milliseconds. It may have passed; then the
-//! caller removes the key.
+//! A deadline is a timestamp in milliseconds on the store's expiry clock, which may differ from
+//! wall-clock time. If a computed deadline is already in the past, the caller deletes the key.
 //!
 //! ```text
 //!            seconds   milliseconds
@@ -17,16 +17,16 @@ pub enum Unit {
     Milliseconds,
 }
 
-/// Where an expiry time is counted from.
+/// Whether an expiration time is relative to now or to the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Base {
-    /// Now: the amount is a time to live.
+    /// The amount is a time to live, counted from now.
     Now,
-    /// The Unix epoch: the amount is a time of day.
+    /// The amount is an absolute Unix timestamp.
     Epoch,
 }
 
-/// The unit and the base of the option `EX`, `PX`, `EXAT` or `PXAT`, in any case.
+/// Parses the option `EX`, `PX`, `EXAT` or `PXAT` into its unit and base, ignoring case.
 #[inline]
 pub fn parse_unit(option: &[u8]) -> Option<(Unit, Base)> {
     const OPTIONS: [(&[u8], Unit, Base); 4] = [
@@ -39,12 +39,12 @@ pub fn parse_unit(option: &[u8]) -> Option<(Unit, Base)> {
     named.map(|&(_, unit, base)| (unit, base))
 }
 
-/// The current time.
+/// A reading of the store's expiry clock, together with its offset from wall-clock time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// The expiry clock, in milliseconds.
+    /// The current time on the expiry clock, in milliseconds.
     pub time: i64,
-    /// How far the expiry clock is ahead of the time of day, in milliseconds.
+    /// How far the expiry clock is ahead of wall-clock time, in milliseconds.
     pub deviation: i64,
 }
 
@@ -57,16 +57,17 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    /// The deadline that `SET`, `SETEX`, `PSETEX` and `GETEX` store, in milliseconds. It may have
-    /// passed. `None` if the amount is not positive, or the deadline does not fit in 63 bits.
+    /// Returns the deadline in milliseconds for `SET`, `SETEX`, `PSETEX` and `GETEX`, which may
+    /// already be in the past. Returns `None` if the amount is not positive or the deadline does
+    /// not fit in 63 bits.
     pub fn of_a_value(self, now: Now) -> Option<i64> {
         let deadline = if self.amount > 0 { self.deadline(now) } else { None };
-        // If the clock is before 1970, the deadline of a positive amount may not be positive.
+        // Even a positive amount can give a non-positive deadline if the clock is set before 1970.
         deadline.filter(|deadline| *deadline > 0)
     }
 
-    /// The deadline that `EXPIRE`, `PEXPIRE`, `EXPIREAT` and `PEXPIREAT` store, in milliseconds.
-    /// The amount and the deadline may be negative. `None` if the deadline does not fit in 64 bits.
+    /// Returns the deadline in milliseconds for `EXPIRE`, `PEXPIRE`, `EXPIREAT` and `PEXPIREAT`, or
+    /// `None` if it does not fit in 64 bits. Both the amount and the deadline may be negative.
     pub fn of_a_key(self, now: Now) -> Option<i64> {
         self.deadline(now)
     }
@@ -88,11 +89,11 @@ impl Expiry {
 #[error("Invalid TTL value, must be >= 0")]
 pub struct NegativeTimeToLive;
 
-/// The deadline that `RESTORE` stores, in milliseconds. `None` if `amount` is 0: the key never
-/// expires. A deadline that is too large becomes the largest possible one.
+/// Returns the deadline in milliseconds for `RESTORE`, saturating on overflow. An `amount` of 0
+/// gives `None`, meaning that the key never expires.
 ///
 /// # Errors
-/// If `amount` is negative.
+/// Fails if `amount` is negative.
 pub fn of_restored(amount: i64, base: Base, now: Now) -> Result<Option<i64>, NegativeTimeToLive> {
     match (amount, base) {
         (..0, _) => Err(NegativeTimeToLive),
@@ -102,13 +103,13 @@ pub fn of_restored(amount: i64, base: Base, now: Now) -> Result<Option<i64>, Neg
     }
 }
 
-/// The time until `deadline`, as `TTL` and `PTTL` return it. 0 if the deadline has passed but the
-/// key was not yet removed.
+/// Returns the time until `deadline` as reported by `TTL` and `PTTL`. The result is 0 if the key
+/// has expired but has not been removed yet.
 pub fn remaining(deadline: i64, now: Now, unit: Unit) -> i64 {
     in_unit(deadline.saturating_sub(now.time).max(0), unit)
 }
 
-/// A deadline as a time of day, as `EXPIRETIME` and `PEXPIRETIME` return it.
+/// Converts a deadline to the Unix timestamp reported by `EXPIRETIME` and `PEXPIRETIME`.
 pub fn time_of_day(deadline: i64, now: Now, unit: Unit) -> i64 {
     in_unit(deadline.saturating_sub(now.deviation), unit)
 }
@@ -116,12 +117,13 @@ pub fn time_of_day(deadline: i64, now: Now, unit: Unit) -> i64 {
 fn in_unit(milliseconds: i64, unit: Unit) -> i64 {
     match unit {
         Unit::Milliseconds => milliseconds,
-        // Rounded, because `TTL` right after `EXPIRE key 10` must return 10.
+        // Round to the nearest second, because `TTL` immediately after `EXPIRE key 10` must
+        // return 10.
         Unit::Seconds => milliseconds.saturating_add(500) / 1000,
     }
 }
 
-/// The condition of `EXPIRE`, `PEXPIRE`, `EXPIREAT` and `PEXPIREAT`.
+/// The `NX`, `XX`, `GT` and `LT` options of `EXPIRE`, `PEXPIRE`, `EXPIREAT` and `PEXPIREAT`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Condition {
     presence: Option<Presence>,
@@ -140,13 +142,13 @@ enum Order {
     Earlier,
 }
 
-/// Why the options of `EXPIRE` are refused.
+/// An error in the options of `EXPIRE`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConditionError {
-    /// `NX` together with another option.
+    /// `NX` was combined with another option.
     #[error("NX and XX, GT or LT options at the same time are not compatible")]
     NxAndOther,
-    /// `GT` together with `LT`.
+    /// `GT` was combined with `LT`.
     #[error("GT and LT options at the same time are not compatible")]
     GtAndLt,
     /// An unknown option.
@@ -155,10 +157,10 @@ pub enum ConditionError {
 }
 
 impl Condition {
-    /// Parses the options, in any order and case. They may repeat.
+    /// Parses the options, which are case-insensitive and may be repeated or given in any order.
     ///
     /// # Errors
-    /// The first unknown option. If all are known, a contradiction between them.
+    /// Fails on the first unknown option or, if all are known, when they conflict.
     pub fn parse<A: AsRef<[u8]>>(options: &[A]) -> Result<Condition, ConditionError> {
         let mut nx = false;
         let mut xx = false;
@@ -186,8 +188,8 @@ impl Condition {
         Ok(Condition { presence, order })
     }
 
-    /// Whether a key with the deadline `current` gets `deadline`. `None` counts as a deadline that
-    /// is never reached.
+    /// Returns whether the condition allows replacing the key's `current` deadline with `deadline`.
+    /// For `GT` and `LT`, no deadline counts as infinitely late.
     pub fn holds(self, deadline: i64, current: Option<i64>) -> bool {
         let presence = match self.presence {
             None => true,

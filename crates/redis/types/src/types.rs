@@ -1,4 +1,5 @@
-//! The table of types, the traits of collections, and what can be done with a stored value of any type.
+//! The table of value types, the traits that collections implement, and operations that work on a
+//! stored value of any type.
 
 mod row;
 mod table;
@@ -19,17 +20,17 @@ use crate::rdb::Object;
 use crate::validity::{self, Defect};
 use crate::{chunks, hash, integer};
 
-/// A value with elements. A small one is stored in one record, a large one in many, see
-/// [`elements`](super::elements).
+/// A value that consists of elements. A small collection is packed into one record, and a large one
+/// is split across many (see [`elements`](super::elements)).
 pub trait Collection: Default {
     const TYPE: ValueType;
-    /// The part of a large collection that contains each element once.
+    /// The part of a large collection that holds its elements, as opposed to a secondary index.
     const MAIN: Part = Part::Names;
-    /// The last part that [`gather`](Collection::gather) needs. A hash has the fields that expire in
-    /// another part than the main one.
+    /// The last part that [`gather`](Collection::gather) must read. It differs from the main part
+    /// for hashes, which store expiring fields separately.
     const LAST: Part = Self::MAIN;
 
-    /// `None` if the bytes are malformed.
+    /// Decodes a packed collection. Returns `None` if it is malformed.
     fn decode(bytes: &[u8]) -> Option<Self>;
 
     /// Appends the packed collection to `into`.
@@ -37,50 +38,52 @@ pub trait Collection: Default {
 
     fn is_empty(&self) -> bool;
 
-    /// When the last element expires, if all elements do.
+    /// Returns the expiration time of the last element, or `None` unless every element expires.
     fn end(&self) -> Option<UnixMillis> {
         None
     }
 
-    /// What the root must record if Redis would store the collection in one piece.
+    /// Returns the encoding state to record in the root, if Redis would store this collection as a
+    /// listpack or intset.
     fn compact(&self) -> Option<Compact> {
         None
     }
 
-    /// Gives a [gathered](Collection::gather) collection the encoding that its root has recorded.
+    /// Restores the compact encoding recorded in the root after the collection has been
+    /// [reassembled](Collection::gather).
     #[must_use]
     fn into_compact(self, _encoding: CompactEncoding) -> Self {
         self
     }
 
-    /// Calls `put` with all elements that a large collection has in the store.
+    /// Splits the collection into the elements used to store a large collection, passing each to
+    /// the callback.
     fn scatter(&self, _put: &mut Put<'_>) -> Scattered {
         Scattered::No
     }
 
-    /// Builds a collection from elements of the parts from [`MAIN`](Collection::MAIN) to
-    /// [`LAST`](Collection::LAST), which must be in order. `None` if they are malformed.
+    /// Reassembles a collection from the elements in its parts [`MAIN`](Collection::MAIN) through
+    /// [`LAST`](Collection::LAST), which must be in order. Returns `None` if they are malformed.
     fn gather(_elements: &mut dyn Iterator<Item = Element>) -> Option<Self> {
         None
     }
 }
 
-/// A collection whose elements have names.
+/// A collection whose elements are addressed by name: a hash, set or sorted set.
 pub trait Named: Collection {
-    /// What an element has besides its name: a field has a value, a member of a sorted set has a
-    /// [packed](super::elements::pack_score) score, and a member of a set has nothing.
+    /// The data associated with a name: a hash field's value, a sorted set member's
+    /// [encoded](super::elements::pack_score) score, or nothing for a set member.
     type Content: AsRef<[u8]>;
 
-    /// The part with a second record for each element. The suffix of this record is the content,
-    /// followed by the name.
+    /// The part that holds a secondary index of the elements, keyed by content and then by name.
     const BY_CONTENT: Option<Part> = None;
 
-    /// The content of an element, from the value of its record in the main part. `None` if it is
+    /// Decodes an element's content from its value in the main part. Returns `None` if it is
     /// malformed.
     fn content(value: &[u8]) -> Option<Self::Content>;
 
-    /// Calls `take` with the content of an element of a packed collection, or with `None` if there
-    /// is no such element.
+    /// Looks up `name` in a packed collection and calls `take` with its content, or with `None` if
+    /// it is absent.
     fn find_packed<R>(
         packed: &[u8],
         name: &[u8],
@@ -88,23 +91,24 @@ pub trait Named: Collection {
         take: impl FnOnce(Option<&[u8]>) -> R,
     ) -> R;
 
-    /// Removes the elements with these names. Returns how many there were.
+    /// Removes the named elements and returns how many existed.
     fn remove_named(&mut self, names: &[&[u8]]) -> usize;
 
-    /// Replaces the elements with these names by the elements of `new`.
+    /// Replaces the named elements with the elements of `new`.
     fn replace(&mut self, names: &[&[u8]], new: &Self);
 }
 
-/// A collection with the deadline of its key.
+/// A collection together with its key's expiration time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stored<C> {
     pub value: C,
     pub expires_at: Option<UnixMillis>,
 }
 
-/// A collection that can be exchanged with Redis.
+/// A collection that can be converted to and from the representation used to exchange values with
+/// Redis.
 pub trait Exchange: Collection {
-    /// The encoding that Redis would choose.
+    /// Returns the name of the encoding that Redis would use, as reported by `OBJECT ENCODING`.
     fn encoding(&self) -> &'static str;
 
     fn into_object(self) -> Object;
@@ -113,23 +117,24 @@ pub trait Exchange: Collection {
     /// type.
     fn from_object(object: Object) -> Option<Self>;
 
-    /// Checks a collection that was decoded from bytes of unknown origin: first the parts of the
-    /// stored form that [`decode`](Collection::decode) trusts, and then the rules of [`validity`].
-    /// Returns the collection that should be stored.
+    /// Validates a collection decoded from untrusted bytes and returns the collection to store.
+    /// This checks the parts of the format that [`decode`](Collection::decode) takes on trust, and
+    /// then the rules in [`validity`].
     ///
     /// # Errors
-    /// The first defect that was found.
+    /// Returns the first defect found.
     fn admit(self) -> Result<Self, Defect>;
 }
 
-/// The result of [`scatter`].
+/// The outcome of [`scatter`]: whether the value was split into elements, and the metadata for its
+/// root record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Division {
     pub scattered: Scattered,
     pub compact: Option<Compact>,
-    /// When the last element expires, if all elements do.
+    /// The expiration time of the last element, if every element expires.
     end: Option<UnixMillis>,
-    /// The encoded header of a value of a module type, which its root keeps.
+    /// For a module-type value, the encoded header to store in its root.
     header: Option<Vec<u8>>,
 }
 
@@ -138,17 +143,17 @@ impl Division {
         Division { scattered, compact: None, end, header: None }
     }
 
-    /// Calls `put` with the elements of a collection.
+    /// Splits a collection into elements, passing each to `put`.
     pub fn of<C: Collection>(value: &C, put: &mut Put<'_>) -> Division {
         Division { compact: value.compact(), ..Division::new(value.scatter(put), value.end()) }
     }
 
-    /// A value of a module type that was scattered.
+    /// Creates the outcome for a module-type value that was split successfully.
     pub(crate) fn with_header(header: Vec<u8>) -> Division {
         Division { scattered: Scattered::Yes, compact: None, end: None, header: Some(header) }
     }
 
-    /// The root of the value, if its elements were stored with this id.
+    /// Encodes the root record for a value whose elements were stored under `id`.
     pub fn root(&self, id: CollectionId) -> Vec<u8> {
         self.header
             .as_ref()
@@ -163,16 +168,17 @@ fn collection(value_type: ValueType) -> Option<&'static CollectionFunctions> {
     }
 }
 
-/// The functions for a value in one record. `None` for a root, or an unknown type.
+/// Returns the type-specific functions for a single-record value, or `None` for a root or an
+/// unknown type.
 fn functions(tag: ValueTag, bytes: &[u8]) -> Option<&'static Functions> {
     ValueType::of(tag, bytes).filter(|_| !is_root(tag)).map(|it| &it.row().functions)
 }
 
-/// Longest string, in bytes, that Redis stores together with its header.
+/// Maximum length in bytes of a string for which Redis uses the `embstr` encoding.
 pub const LONGEST_EMBEDDED: usize = 44;
 
-/// The encoding that Redis would choose for a value, as `OBJECT ENCODING` replies. `None` if the
-/// value is malformed, or of an unknown type.
+/// Returns the encoding that Redis's `OBJECT ENCODING` would report for a value, or `None` if it is
+/// malformed or of an unknown type.
 pub fn encoding(tag: ValueTag, bytes: &[u8]) -> Option<&'static str> {
     match functions(tag, bytes) {
         Some(Functions::Collection(it)) => (it.encoding)(bytes),
@@ -182,12 +188,12 @@ pub fn encoding(tag: ValueTag, bytes: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// Validates a value in its stored form whose origin is unknown, and returns the bytes to store.
+/// Validates an untrusted value in the storage format and returns the bytes to store.
 ///
-/// Unlike [`unpack`] followed by [`pack`], this allocates no string for each element.
+/// Unlike [`unpack`] followed by [`pack`], this does not allocate a string per element.
 ///
 /// # Errors
-/// The first defect that was found. A root and an unknown type are [`Defect::Malformed`].
+/// Returns the first defect found. A root record or an unknown type gives [`Defect::Malformed`].
 pub fn admit(tag: ValueTag, bytes: Vec<u8>) -> Result<Vec<u8>, Defect> {
     match functions(tag, &bytes).ok_or(Defect::Malformed)? {
         Functions::String => Ok(bytes),
@@ -204,8 +210,8 @@ pub fn admit(tag: ValueTag, bytes: Vec<u8>) -> Result<Vec<u8>, Defect> {
     }
 }
 
-/// Calls `put` with all elements that a large collection has in the store, see
-/// [`Collection::scatter`]. `None` if the value is a string, or malformed.
+/// Splits a packed value into elements and passes each to `put`, as [`Collection::scatter`] does.
+/// Returns `None` if the value is a string or is malformed.
 pub fn scatter(tag: ValueTag, bytes: &[u8], put: &mut Put<'_>) -> Option<Division> {
     match functions(tag, bytes)? {
         Functions::String => None,
@@ -222,7 +228,7 @@ pub fn scatter(tag: ValueTag, bytes: &[u8], put: &mut Put<'_>) -> Option<Divisio
     }
 }
 
-/// The parts of a large collection that contain each element once.
+/// Returns the range of parts that contains each element of a large value exactly once.
 pub fn main_parts(value_type: ValueType) -> Option<MainParts> {
     match value_type {
         ValueType::String => Some(MainParts::only(Part::Chunks)),
@@ -231,8 +237,9 @@ pub fn main_parts(value_type: ValueType) -> Option<MainParts> {
     }
 }
 
-/// Packs a large collection into one value. `elements` are those of its [main parts](main_parts), in
-/// order. `None` if they are malformed. A module type needs its root: see [`Header::gather`].
+/// Packs a large collection into a single value from the ordered `elements` of its
+/// [main parts](main_parts). Returns `None` if they are malformed. Module types also need their
+/// root, so use [`Header::gather`] for them.
 pub fn gather(
     value_type: ValueType,
     elements: &mut dyn Iterator<Item = Element>,
@@ -243,7 +250,8 @@ pub fn gather(
     }
 }
 
-/// As [`gather`], for a compact collection.
+/// Like [`gather`], but also restores the element order and encoding of a collection that Redis
+/// would store compactly.
 pub fn gather_compact(
     value_type: ValueType,
     compact: Compact,
@@ -252,8 +260,8 @@ pub fn gather_compact(
     (collection(value_type)?.gather)(&mut Compact::sorted(elements), Some(compact.encoding))
 }
 
-/// A stored value as plain data. `None` if it is malformed, of an unknown type, or the root of a
-/// large collection.
+/// Decodes a stored value into plain data. Returns `None` if it is malformed, of an unknown type,
+/// or the root of a large collection.
 pub fn unpack(tag: ValueTag, bytes: &[u8]) -> Option<Object> {
     match functions(tag, bytes)? {
         Functions::String => Some(Object::String(bytes.to_vec())),
@@ -262,10 +270,10 @@ pub fn unpack(tag: ValueTag, bytes: &[u8]) -> Option<Object> {
     }
 }
 
-/// Validates a value, and returns the tag and the bytes with which it is stored.
+/// Validates a value and returns the tag and bytes with which it is stored.
 ///
 /// # Errors
-/// The first defect that was found.
+/// Returns the first defect found.
 pub fn pack(object: Object) -> Result<(ValueTag, Vec<u8>), Defect> {
     validity::check(&object)?;
     let value_type = object.value_type();
@@ -280,8 +288,8 @@ pub fn pack(object: Object) -> Result<(ValueTag, Vec<u8>), Defect> {
 const HASH_TAG: ValueTag = ValueType::Hash.tag();
 const HASH_ROOT_TAG: ValueTag = ValueType::Hash.root_tag();
 
-/// The deadline of a key whose record has this value and expires at `expires_at`. A hash can expire
-/// with its last field, before the deadline of its key.
+/// Returns a key's own deadline, given its value and its record's expiration time. The two can
+/// differ because a hash's record expires early when its last field does.
 #[inline]
 pub fn key_deadline(
     tag: ValueTag,
@@ -297,13 +305,14 @@ pub fn key_deadline(
     }
 }
 
-/// The deadlines of the fields of a small hash that expire after `now`. Other values have none.
+/// Returns the field deadlines later than `now` in a packed hash. The result is empty for any other
+/// value.
 pub fn field_deadlines(tag: ValueTag, bytes: &[u8], now: UnixMillis) -> Vec<UnixMillis> {
     if tag == HASH_TAG { hash::field_deadlines(bytes, now) } else { Vec::new() }
 }
 
-/// The bytes and the expiry of the record of a hash whose fields all expire. `None` for all other
-/// values: their records expire with the key.
+/// For a hash whose fields all expire, returns the record's bytes and expiration time. Returns
+/// `None` for any other value, whose record expires with its key.
 #[inline]
 pub fn expiring_hash(
     tag: ValueTag,
@@ -319,7 +328,8 @@ pub fn expiring_hash(
     }
 }
 
-/// The bytes and the expiry of the record for a key with this value and this deadline.
+/// Returns the bytes and expiration time of the record that stores this value under a key with the
+/// given `deadline`.
 pub fn record(
     tag: ValueTag,
     bytes: Vec<u8>,
@@ -340,7 +350,7 @@ mod tests {
         admit(tag, bytes.to_vec()).is_ok()
     }
 
-    /// A stored collection of each type, as `pack` returns it.
+    /// Returns a packed sample collection of each type.
     fn stored() -> Vec<(ValueTag, Vec<u8>)> {
         let texts = |texts: &[&str]| texts.iter().map(|text| text.as_bytes().to_vec()).collect();
         let field =
@@ -390,14 +400,15 @@ mod tests {
             let (bytes, _) = record(tag, bytes, Some(UnixMillis(3)));
             assert!(is_valid(tag, &bytes), "{tag:?} with the deadline of its key");
             assert!(!is_valid(ValueType::List.root_tag(), &bytes));
-            // A stream may have no entries.
+            // Only a stream has a valid proper prefix, because a stream may have no entries.
             let valid = (0..bytes.len()).filter(|length| is_valid(tag, &bytes[..*length]));
             assert_eq!(valid.count(), usize::from(tag == ValueType::Stream.tag()), "{tag:?}");
             assert!(!is_valid(tag, &[&bytes[..], b"\x01"].concat()), "{tag:?} and a byte");
         }
     }
 
-    /// What can be read of a valid value has as many elements as it states.
+    /// If a value still passes validation after a bit flip, it must also unpack and pack
+    /// successfully.
     #[test]
     fn no_changed_byte_makes_a_valid_value_of_another_length() {
         for (tag, bytes) in stored() {

@@ -1,10 +1,11 @@
-//! The rules that a value must satisfy, whichever format it arrives or leaves in.
+//! The validity rules that every value must satisfy, regardless of the format it is imported from
+//! or exported to.
 //!
-//! Values enter a store by commands, by `RESTORE` with a payload of Redis or in our stored form, by
-//! RDB files, by replication and by `import`. They leave it by saves, backups, exports and
-//! replication. If one entrance accepted a value that another one refuses, a client could store a
-//! key with which no later backup can be restored. Therefore a decoder checks only the syntax of
-//! its own format, and leaves the question of which values exist to this module.
+//! Values enter a store through commands, `RESTORE` (with either a Redis payload or our storage
+//! format), RDB files, replication and `import`. They leave it through saves, backups, exports and
+//! replication. If one input path accepted a value that another rejects, a client could store a key
+//! that makes every later backup impossible to restore. Each decoder therefore checks only the
+//! syntax of its own format, and this module alone decides which values are valid.
 //!
 //! ```text
 //!  RDB payload or file ─▶ rdb::decode, RdbReader ─┐               ┌─▶ save, backup, replica
@@ -12,13 +13,14 @@
 //!  stored form ─────────▶ types::admit ───────────┘               └─▶ export
 //! ```
 //!
-//! The rules are applied again when a value leaves the store, because an earlier release may have
-//! stored an invalid one. The copy then fails with an [`InvalidKey`] instead of being unreadable.
-//! Commands do not apply the rules, so that such a key can still be read, repaired and deleted.
+//! The rules are checked again when a value leaves the store, because an earlier release may have
+//! stored an invalid one. The export then fails with an [`InvalidKey`] rather than producing
+//! unreadable output. Commands do not apply the rules, so such a key can still be read, repaired
+//! and deleted.
 //!
 //! # Invariant
-//! The rules accept every value that commands can create. For example, they say nothing about the
-//! counters of a stream, which `XSETID` and `XADD` can make overflow.
+//! The rules accept every value that commands can create. For example, they do not constrain a
+//! stream's counters, which `XSETID` and `XADD` can cause to overflow.
 
 use std::collections::HashSet;
 
@@ -40,8 +42,8 @@ pub enum Defect {
     NotANumber,
     #[error("a stream entry has no fields")]
     EntryWithoutFields,
-    /// The ids of the entries or of the pending entries do not ascend from 0-1, or an entry is
-    /// above the last id of its stream.
+    /// Entry IDs or pending entry IDs are not strictly ascending or are below 0-1, or an entry's ID
+    /// exceeds the stream's last ID.
     #[error("stream ids are out of order")]
     UnorderedIds,
     #[error("a pending entry has no consumer")]
@@ -53,14 +55,16 @@ pub enum Defect {
 impl Defect {
     fn remedy(self) -> &'static str {
         match self {
-            // The value may be intact, for example after a downgrade.
+            // Do not suggest deleting the key, because the value may be intact, for example after a
+            // downgrade.
             Defect::Malformed => "restore a backup, or export the key with the build that wrote it",
             _ => "delete the key or write it again",
         }
     }
 }
 
-/// A key whose stored value cannot be copied, because no format could read it back.
+/// The error for a key whose stored value cannot be exported, because it could not be read back
+/// from any format.
 #[derive(Debug, thiserror::Error)]
 #[error("{} has an invalid value: {defect}; {}", named(key), defect.remedy())]
 pub struct InvalidKey {
@@ -85,13 +89,13 @@ pub fn named(key: &[u8]) -> String {
     format!("key {start}{}", if is_truncated { "…" } else { "" })
 }
 
-/// Checks a whole value.
+/// Checks a complete value against the validity rules.
 ///
 /// # Errors
-/// The first defect that was found.
+/// Returns the first defect found.
 pub fn check(object: &Object) -> Result<(), Defect> {
     match object {
-        // A `ModuleValue` cannot be constructed with a state that its type refuses.
+        // Every string is valid, and a `ModuleValue` is validated when it is constructed.
         Object::String(_) | Object::Module(_) => Ok(()),
         Object::List(items) => check_length(items.len()),
         Object::Set(members) => check_names(members.iter().map(Vec::as_slice)),
@@ -104,17 +108,17 @@ pub fn check(object: &Object) -> Result<(), Defect> {
     }
 }
 
-/// Checks the number of elements of a list, set, sorted set or hash.
+/// Checks that a list, set, sorted set or hash is not empty.
 pub(crate) fn check_length(length: usize) -> Result<(), Defect> {
     require(length > 0, Defect::Empty)
 }
 
-/// Checks the members of a set or a sorted set, or the field names of a hash.
+/// Checks that there is at least one member or field name, and that none is duplicated.
 pub(crate) fn check_names<'n>(names: impl Iterator<Item = &'n [u8]>) -> Result<(), Defect> {
     check_length(count_distinct(names)?)
 }
 
-/// Checks the scores of a sorted set.
+/// Checks that no score in a sorted set is NaN.
 pub(crate) fn check_scores(mut scores: impl Iterator<Item = f64>) -> Result<(), Defect> {
     require(!scores.any(f64::is_nan), Defect::NotANumber)
 }
@@ -133,7 +137,8 @@ fn check_stream(stream: &Stream) -> Result<(), Defect> {
 fn check_group(group: &Group) -> Result<(), Defect> {
     let consumers = count_distinct(group.consumers.iter().map(|it| it.name.as_slice()))?;
     require(group.pending.is_sorted_by(|one, next| one.id < next.id), Defect::UnorderedIds)?;
-    // No entry has the id 0-0, and a large stream stores its consumers under that id.
+    // Reject the ID 0-0, which no entry can have and under which a large stream stores its
+    // consumers.
     require(group.pending.iter().all(|it| it.id != EntryId::default()), Defect::UnorderedIds)?;
     require(group.pending.iter().all(|it| it.consumer < consumers), Defect::MissingConsumer)
 }

@@ -1,4 +1,5 @@
-//! Reads RDB files that Redis 7.0.15 wrote, and parts of files that other releases write.
+//! Tests the RDB reader on files written by Redis 7.0.15, and on fragments in the formats of other
+//! releases.
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
 use std::collections::BTreeMap;
@@ -10,13 +11,13 @@ use aryavarth_types::validity::Defect;
 use proptest::prelude::*;
 
 const ALL_TYPES: &[u8] = include_bytes!("rdb_files/all-types.rdb");
-/// The same keys, with `rdbcompression no` and `rdbchecksum no`.
+/// The keys of `all-types.rdb`, saved with `rdbcompression no` and `rdbchecksum no`.
 const UNCOMPRESSED: &[u8] = include_bytes!("rdb_files/uncompressed.rdb");
-/// With the times since the keys were used.
+/// An RDB file that records the idle time of each key.
 const IDLE: &[u8] = include_bytes!("rdb_files/idle.rdb");
 
 const LONGEST: usize = 1 << 20;
-/// 2100-01-01.
+/// A far-future deadline: 2100-01-01 in Unix milliseconds.
 const FAR: u64 = 4_102_444_800_000;
 
 fn read(bytes: &[u8], longest: usize) -> Result<Vec<Item>, RdbError> {
@@ -29,7 +30,7 @@ fn read(bytes: &[u8], longest: usize) -> Result<Vec<Item>, RdbError> {
     Ok(items)
 }
 
-/// The keys of all databases, by database and name.
+/// Reads all entries of an RDB file, keyed by database number and key name.
 fn entries(bytes: &[u8]) -> BTreeMap<(u64, String), Entry> {
     entries_of(read(bytes, LONGEST).unwrap())
 }
@@ -128,12 +129,12 @@ fn libraries_and_times_of_use() {
     assert_eq!(found[&(0, "b".to_owned())].expires_at, Some(FAR));
 }
 
-/// A file with these items, and a key behind them, but without a checksum.
+/// Builds an RDB file from `items`, followed by a sentinel key named `end` and a zero checksum.
 fn file(header: &[u8], items: &[u8]) -> Vec<u8> {
     [header, items, b"\0\x03end\x01v\xff", &[0; 8]].concat()
 }
 
-/// The values of a file, whose last key must be found.
+/// Reads the values in `items`, asserting that the sentinel key after them is reached.
 fn values(header: &[u8], items: &[u8]) -> Vec<Value> {
     values_of(read(&file(header, items), LONGEST).unwrap())
 }
@@ -175,7 +176,8 @@ fn values_of_other_releases_end_where_they_should() {
         let found = values_of(read(&file, LONGEST).unwrap());
         assert!(matches!(&found[..], [Value::Object(_)]), "{number}: {found:?}");
     }
-    // Valkey 9 has fields that expire, too. Their deadline is behind the value, and -1 is none.
+    // Valkey 9 also supports expiring fields. It stores the deadline after the value, with -1
+    // meaning no expiration.
     let hash = [&b"\x16\x01k\x02\x01a\x01b"[..], &moment, b"\x01c\x01d", &[0xff; 8]].concat();
     let fields = vec![field(b"a", b"b", Some(1000)), field(b"c", b"d", None)];
     assert_eq!(values(b"VALKEY080", &hash), [Value::Object(Object::Hash(fields))]);
@@ -187,7 +189,7 @@ fn modules_are_named_and_passed_over() {
     let id = b"\x81\xbd\xe7\x2d\xa2\xbb\x1e\xb4\x01";
     let value = [&b"\x07\x01k"[..], id, parts].concat();
     let settings = [&b"\xf7"[..], id, b"\x02\x01", parts].concat();
-    // What modules know of a key, a slot of a cluster, a counter of uses.
+    // Precede the key with an access frequency, cluster slot information and module metadata.
     let before = [&b"\xf9\x07\xf4\x01\x01\0\xf3\x01name"[..], parts].concat();
     let items = [&settings[..], &before, &value].concat();
     let items = read(&file(b"REDIS0013", &items), LONGEST).unwrap();
@@ -253,7 +255,7 @@ fn old_deadlines_are_in_seconds() {
     assert!(matches!(&items[1], Item::Entry(it) if matches!(**it, Entry { expires_at: None, .. })));
 }
 
-/// As Redis 2.4 writes them, with a zipmap.
+/// Uses a file in the Redis 2.4 format, which contains a zipmap and has no checksum.
 #[test]
 fn old_files_have_no_checksum() {
     let old = b"REDIS0002\xfe\0\x09\x01h\x07\x01\x01f\x01\0v\xff\x00\x01k\x01v\xff";
@@ -266,7 +268,7 @@ fn old_files_have_no_checksum() {
         Item::Entry(Box::new(Entry { key, value, expires_at: None }))
     });
     assert_eq!(items, [&[Item::Database(0)][..], &expected].concat());
-    // Corrupt versions of files with a checksum.
+    // A checksummed file whose version was corrupted to an older one must be rejected.
     for version in [b"REDIS0002", b"REDIS0004"] {
         let changed = [&version[..], &file(b"REDIS0011", b"")[9..]].concat();
         assert!(read(&changed, LONGEST).is_err());

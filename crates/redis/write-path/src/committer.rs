@@ -1,19 +1,19 @@
-//! The committer: syncs the log of a single server, applies the synced batches, and releases their
-//! replies.
+//! Group commit for a standalone server. The committer syncs the log, applies the synced batches
+//! and releases their replies.
 //!
 //! ```text
 //!  queue: a b c ─▶ take all ─▶ sync ─▶ apply a, b, c ─▶ committed ─▶ wake the waiting workers
 //!  queue: d e        gathers during the sync: the next sync commits both
 //! ```
 //!
-//! The committer has a thread, so that no worker waits for the disk. But waking that thread, and
-//! being woken by it, takes as long as a fast sync. So an otherwise idle worker commits by itself
-//! ([`Committer::commit_here`]) while the disk is fast.
+//! The committer runs on its own thread, so that workers do not wait for the disk. However, the
+//! round trip to that thread takes as long as a fast sync, so while the disk is fast, an otherwise
+//! idle worker commits on its own thread ([`Committer::commit_here`]).
 //!
-//! Before a sync, the committer waits for as many operations as the last sync had, at most for the
-//! [`gathering_time`] of that sync.
+//! To share each sync among more writes, the committer first waits for as many operations as the
+//! previous sync covered, but no longer than that sync's [`gathering_time`].
 //!
-//! With `durability = interval`, it syncs unsynced writes once an interval.
+//! With `durability = interval`, it syncs any unsynced writes once per interval.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -29,17 +29,18 @@ use super::{BatchError, BatchNumber, DurabilityPolicy, Proposed, QueueId, WriteQ
 use crate::free_space::VolumeWatch;
 use crate::metrics::LogMetrics;
 
-/// Workers commit by themselves only while syncs are at most this slow.
+/// Maximum sync latency at which workers commit inline instead of using the committer thread.
 const QUICK_SYNC: Duration = Duration::from_millis(1);
-/// Workers commit by themselves only up to this many unsynced bytes, because a long sync would stall them.
+/// Maximum number of unsynced bytes that a worker commits inline, because a long sync would stall
+/// its clients.
 const QUICK_SYNC_BYTES: u64 = 4 << 20;
-/// Maximum time between two checks of the policy and of the free space.
+/// Maximum interval between checks of the durability policy and of free disk space.
 const TICK: Duration = Duration::from_millis(100);
 
 pub enum Entry {
-    /// A batch that is in the log and not synced yet.
+    /// A batch that has been appended to the log but not yet synced.
     Appended(Arc<Proposed>, Appended),
-    /// A batch that the log has refused.
+    /// A batch that the log rejected, which must still complete in order.
     Refused(BatchNumber),
 }
 
@@ -58,46 +59,46 @@ struct Entries {
     operations: usize,
 }
 
-/// Batches that wait for a sync, and requests for syncs.
+/// The committer's work queue: batches waiting to be synced, and explicit sync requests.
 #[derive(Default)]
 pub struct SyncQueue {
     entries: Mutex<Entries>,
     changed: Condvar,
-    /// Locked while batches are taken and committed, which keeps them in order.
+    /// Held while batches are dequeued and committed, so that they commit in order.
     committing: Mutex<()>,
-    /// Workers in [`SyncQueue::push_quietly`].
+    /// Number of workers currently inside [`SyncQueue::push_quietly`].
     quiet: AtomicUsize,
-    /// Batches that were pushed and have not completed.
+    /// Number of batches that have been pushed but have not completed.
     uncommitted: AtomicUsize,
     unsynced: AtomicBool,
     /// Whether a sync of unsynced writes is running.
     syncing: AtomicBool,
-    /// Whether a thread waits for a sync.
+    /// Whether a thread has requested a sync and is waiting for it.
     asked: AtomicBool,
-    /// Whether a sync has failed. No later one succeeds.
+    /// Whether a sync has failed, after which no later sync can succeed.
     has_failed: AtomicBool,
     syncs: Mutex<Syncs>,
     synced: Condvar,
     stopping: AtomicBool,
-    /// Operations of the last commit, and how long its sync took.
+    /// Number of operations in the last commit, which the next commit tries to match.
     last_operations: AtomicUsize,
     last_sync_nanos: AtomicU64,
     metrics: Arc<LogMetrics>,
-    /// The rounds of the committer's thread.
+    /// Tracks the iterations of the committer's loop for the watchdog.
     rounds: Progress,
-    /// The running sync, on whichever thread commits.
+    /// Tracks the sync in progress for the watchdog, on whichever thread it runs.
     running_sync: Progress,
     /// Bytes that were written since the last sync began, for which the watchdog allows extra time.
     unsynced_bytes: AtomicU64,
     sync_size_listener: OnceLock<Box<dyn Fn(u64) + Send + Sync>>,
 }
 
-/// Requested syncs, by number.
+/// The sequence numbers of explicit sync requests.
 #[derive(Default)]
 struct Syncs {
-    /// The last one requested.
+    /// Sequence number of the most recently requested sync.
     asked: u64,
-    /// The last one done.
+    /// Sequence number of the most recently completed sync.
     done: u64,
 }
 
@@ -126,7 +127,7 @@ impl SyncQueue {
         self.sync_size_listener.get_or_init(|| Box::new(listener));
     }
 
-    /// Records that a batch of this size is written to the log, so that the next sync has to cover it.
+    /// Records that `bytes` bytes were written to the log, which the next sync has to cover.
     pub fn note_written(&self, bytes: u64) {
         self.unsynced_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
@@ -137,7 +138,7 @@ impl SyncQueue {
         }
     }
 
-    /// Adds a batch.
+    /// Enqueues a batch and wakes the committer, unless a worker is in `push_quietly`.
     pub fn push(&self, entry: Entry) {
         self.uncommitted.fetch_add(1, Ordering::AcqRel);
         let mut entries = self.entries.lock();
@@ -145,14 +146,16 @@ impl SyncQueue {
             entries.operations += proposed.batch.len();
         }
         entries.waiting.push_back(entry);
-        // Read under the lock: `push_quietly` checks the entries afterwards.
+        // Read `quiet` under the lock, so that no wakeup is lost: `push_quietly` checks the entries
+        // after decrementing it.
         if self.quiet.load(Ordering::Relaxed) == 0 {
             self.changed.notify_one();
         }
     }
 
-    /// Runs `push`, which may add batches, without waking the committer's thread. Returns whether
-    /// batches wait. The caller must then commit them or call [`SyncQueue::wake`].
+    /// Runs `push`, which may enqueue batches, without waking the committer's thread. Returns
+    /// whether any batches are waiting, in which case the caller must commit them or call
+    /// [`SyncQueue::wake`].
     pub fn push_quietly(&self, push: impl FnOnce()) -> bool {
         self.quiet.fetch_add(1, Ordering::Relaxed);
         push();
@@ -166,7 +169,7 @@ impl SyncQueue {
         self.changed.notify_one();
     }
 
-    /// Whether all batches have completed.
+    /// Returns whether all enqueued batches have completed.
     pub fn is_idle(&self) -> bool {
         self.uncommitted.load(Ordering::Acquire) == 0
     }
@@ -178,7 +181,8 @@ impl SyncQueue {
         }
     }
 
-    /// Whether all writes recorded by `mark_unsynced` and all completed batches are synced.
+    /// Returns whether all completed batches and all writes recorded by `mark_unsynced` have been
+    /// synced.
     pub fn is_synced(&self) -> bool {
         // The order matters: `syncing` is set before `unsynced` is cleared, and `has_failed` is set
         // before `syncing` is cleared.
@@ -187,8 +191,8 @@ impl SyncQueue {
             && !self.has_failed.load(Ordering::Acquire)
     }
 
-    /// Syncs all earlier writes, and waits for that at most for `longest`. Returns whether they are
-    /// synced.
+    /// Requests a sync of all earlier writes and waits up to `longest` for it. Returns whether they
+    /// were synced.
     pub fn sync_now(&self, longest: Option<Duration>) -> bool {
         let mut syncs = self.syncs.lock();
         syncs.asked += 1;
@@ -214,7 +218,7 @@ impl SyncQueue {
         self.changed.notify_one();
     }
 
-    /// Waits at most for `longest` until there are batches, then briefly for more of them.
+    /// Waits up to `longest` for a batch to arrive, then waits briefly for more to share its sync.
     fn wait(&self, longest: Duration) {
         let mut entries = self.entries.lock();
         let is_disturbed =
@@ -244,16 +248,16 @@ pub struct Committer {
     pub queue: Arc<SyncQueue>,
     /// The write queues to notify when a batch completes.
     pub write_queues: WriteQueues,
-    /// The queue whose batches it commits.
+    /// The write queue whose batches this committer commits.
     pub queue_id: QueueId,
     pub policy: Arc<DurabilityPolicy>,
-    /// Called after batches have completed.
+    /// Callback that wakes the workers after batches have completed.
     pub wake: Box<dyn Fn() + Send + Sync>,
 }
 
 impl Committer {
-    /// Commits the waiting batches on the calling thread, an otherwise idle worker. Returns whether
-    /// it did: not if another thread is committing, or if the sync may be slow.
+    /// Commits the waiting batches on the calling thread, which should be an otherwise idle worker.
+    /// Returns `false` without committing if another thread is doing so or the sync may be slow.
     pub fn commit_here(&self) -> bool {
         let last_sync = Duration::from_nanos(self.queue.last_sync_nanos.load(Ordering::Relaxed));
         if last_sync > QUICK_SYNC
@@ -266,7 +270,7 @@ impl Committer {
         true
     }
 
-    /// Runs until the queue is stopped and empty.
+    /// Runs the commit loop until the queue has been stopped and drained.
     pub fn run(&self) {
         let mut synced_at = clock::monotonic();
         let mut volume = VolumeWatch::default();
@@ -297,10 +301,11 @@ impl Committer {
         }
     }
 
-    /// Time until unsynced writes must be synced; `None` if there are none, or if the policy
-    /// requires no sync.
+    /// Returns the time left until unsynced writes must be synced, or `None` if there are none or
+    /// the policy requires no sync.
     fn until_sync(&self, interval: Duration, synced_at: Duration) -> Option<Duration> {
-        // The policy may have become stricter since the writes.
+        // This also applies under `always`, because the policy may have become stricter since the
+        // writes.
         let waits =
             self.policy.get() != Durability::Os && self.queue.unsynced.load(Ordering::Acquire);
         waits.then(|| interval.saturating_sub(clock::monotonic().saturating_sub(synced_at)))
@@ -309,13 +314,14 @@ impl Committer {
     fn sync_if_written(&self) {
         self.queue.syncing.store(true, Ordering::Release);
         if self.queue.unsynced.swap(false, Ordering::AcqRel) {
-            // A failure also fences the store, so the next write reports it.
+            // The error can be ignored here, because a failed sync fences the store and the next
+            // write reports it.
             let _ = self.sync();
         }
         self.queue.syncing.store(false, Ordering::Release);
     }
 
-    /// Answers all requests for syncs with one sync.
+    /// Satisfies all pending sync requests with a single sync.
     fn answer_syncs(&self) {
         if !self.queue.asked.swap(false, Ordering::AcqRel) {
             return;
@@ -348,7 +354,7 @@ impl Committer {
         let Some(last) = taken.back().map(Entry::number) else { return };
         let count = taken.len();
         match self.sync_and_apply(taken) {
-            // Only Raft logs have a deadline for gathering.
+            // Ignore the returned flush deadline, which only Raft logs use.
             Ok(()) => _ = self.write_queues.of(self.queue_id).completed(last),
             Err(error) => self.fail(last, &error),
         }
@@ -359,7 +365,8 @@ impl Committer {
     fn sync_and_apply(&self, taken: VecDeque<Entry>) -> Result<(), BatchError> {
         if taken.iter().any(|entry| matches!(entry, Entry::Appended(..))) {
             self.sync().map_err(|error| match error {
-                // An earlier sync has failed. These batches are in the log all the same.
+                // An earlier sync failed, but these batches are already in the log, so their
+                // outcome is unknown.
                 aryavarth::Error::Fenced { cause } => BatchError::Unknown(cause),
                 other => other.into(),
             })?;
@@ -372,7 +379,7 @@ impl Committer {
         Ok(())
     }
 
-    /// Fails all batches in flight: those taken, and those appended since.
+    /// Fails all batches in flight, both those that were dequeued and those appended since.
     fn fail(&self, taken: BatchNumber, error: &BatchError) {
         let queue = self.write_queues.of(self.queue_id);
         queue.failed(error);

@@ -1,4 +1,4 @@
-//! The end of batches: the log has committed them, or refused them.
+//! Retires batches after the log has committed or rejected them.
 
 use std::sync::Arc;
 
@@ -12,13 +12,13 @@ use super::{
     Trouble,
 };
 
-/// Maximum number of effects of which the observer is notified while the queue is locked. Events of
-/// many keys take long, and workers would wait.
+/// Maximum number of effects reported to the observer while the queue is locked. Larger batches are
+/// reported after unlocking, because their events would stall the workers.
 const OBSERVED_AT_ONCE: usize = 500;
 
 impl State {
-    /// Called when the log has refused a batch. It completes after those in flight before it. A log
-    /// that needs every number receives this one even if no batch is in flight.
+    /// Fails a batch that the log rejected, and completes it after any earlier batches in flight. A
+    /// log that requires gapless numbers is told about it even if none are in flight.
     pub(super) fn refused(&mut self, number: BatchNumber, error: BatchError) {
         self.trouble = match &error {
             BatchError::DiskFull => Trouble::DiskFull { since: clock::monotonic() },
@@ -33,11 +33,11 @@ impl State {
         }
     }
 
-    /// Triggers the watches on all keys of a batch that was refused, and runs the commands again that
-    /// wait for them: they may have seen its effects.
+    /// Triggers the watches on a rejected batch's keys and retries the commands blocked on them,
+    /// because they may have seen its effects.
     pub(super) fn take_back(&mut self, batch: &WriteBatch) {
         if batch.operations().any(|operation| operation.keyspace == ELEMENTS.number) {
-            // The batch does not name the keys of these collections.
+            // Element records do not name the key of their collection, so trigger everything.
             self.watches.touched_all();
             self.waiters.touched_all();
         } else {
@@ -65,7 +65,8 @@ impl State {
             if self.observed.wants_descriptions() {
                 match self.outcomes.failure(batch.proposed.number) {
                     None => self.observed.feed(&batch.proposed.batch, &batch.notes),
-                    // It may still be committed.
+                    // The batch may still commit, so report that an unknown change may have
+                    // happened.
                     Some(BatchError::Undecided(_)) => {
                         self.observed.feed(&batch.proposed.batch, &[Note::Undescribed]);
                     }

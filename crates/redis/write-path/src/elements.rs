@@ -1,4 +1,7 @@
-//! Uncommitted changes of the records of large collections: blocks and single elements.
+//! Tracks uncommitted changes to large collections, whose elements are stored in separate records,
+//! either singly or in blocks.
+//!
+//! A command sees the committed records merged with the uncommitted changes:
 //!
 //! ```text
 //!  committed     a b c   e f      in the store
@@ -6,11 +9,11 @@
 //!  a command     a   c d e f'
 //! ```
 //!
-//! The store may have applied some of the changes already. That makes no difference, because a change
-//! contains the new value of a record, not a difference.
+//! The store may already have applied some of these changes. That is harmless, because each change
+//! contains a record's full new value rather than a delta.
 //!
-//! The first command that needs the changes [in order](order) creates this order, and each change
-//! updates it.
+//! Range reads need the changes [in key order](order). That index is built by the first command
+//! that needs it, and is then updated with each change.
 
 mod order;
 
@@ -32,52 +35,53 @@ const KEYSPACE: KeyspaceNumber = ELEMENTS.number;
 /// Maximum number of collections with a cached summary.
 const MAX_SUMMARIES: usize = 1024;
 
-/// The length and the ends of a collection after all uncommitted changes. Each queue caches them, so
-/// that `RPUSH` need not search for the end of the list.
+/// The length and bounds of a collection, including all uncommitted changes. Each queue caches
+/// these so that, for example, `RPUSH` need not search for the end of its list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Number of elements in its main part.
+    /// Number of elements in the collection's main part.
     pub count: u64,
-    /// Two positions of a list that is not empty, or two packed scores of a sorted set. No element
-    /// is before the first or behind the second. Of a stream, the two parts of the id of its last
-    /// piece, which may have been removed.
+    /// Lower and upper bounds on the elements: positions for a non-empty list, or packed scores for
+    /// a sorted set. For a stream, this holds the two halves of the id of its last piece, which may
+    /// since have been removed.
     pub ends: Option<(u64, u64)>,
-    /// The first block of a stream, if `XADD` has read it and it has lost no entries since.
+    /// The first block of a stream, if `XADD` has read it and no entries have been removed from it
+    /// since.
     pub first_block: Option<BlockSummary>,
-    /// A piece of a stream before which there are no entries. It may have been removed.
+    /// The id of a stream piece that no entry precedes. The piece itself may have been removed.
     pub first_piece: Option<StreamId>,
     /// Whether a hash may have fields that expire.
     pub has_expiring: bool,
-    /// The newest batch that has changed it.
+    /// The newest batch that changed the collection.
     pub batch: Option<BatchId>,
 }
 
-/// An uncommitted change of a single element.
+/// An uncommitted change to a single element.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ElementChange<'s> {
-    /// `None` if the element is removed.
+    /// The element's new value, or `None` if it was removed.
     pub value: Option<&'s [u8]>,
     pub batch: BatchId,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct UncommittedElements {
-    /// The newest batch that changes elements. It may have completed.
+    /// The newest batch that changes any elements, which may already have completed.
     newest: BatchNumber,
 
-    /// `None` until a command needs it.
+    /// The changes indexed in key order, or `None` until a command needs that index.
     order: Option<RecordOrder>,
     summaries: ById<Summary>,
 }
 
 type ById<T> = HashMap<CollectionId, T, BuildHasherDefault<IdHasher>>;
 
-/// Hashes [`CollectionId`]s, which contain random numbers.
+/// A pass-through hasher for [`CollectionId`]s, which already contain a random number.
 #[derive(Debug, Default)]
 struct IdHasher(u64);
 
 impl Hasher for IdHasher {
-    /// Ignores the slot.
+    /// Ignores the id's hash slot, because its random number suffices as a hash.
     fn write(&mut self, _: &[u8]) {}
 
     fn write_u64(&mut self, number: u64) {
@@ -90,8 +94,8 @@ impl Hasher for IdHasher {
 }
 
 impl UncommittedElements {
-    /// Called when the open batch was created outside of this queue, without
-    /// [`State::cache_summary`].
+    /// Indexes the element changes in an open batch that was built outside this queue, and
+    /// invalidates the summaries, because it bypassed [`State::cache_summary`].
     pub(super) fn take_over(&mut self, open: &Open) {
         let Open { number, batch, .. } = open;
         if batch.operations().any(|operation| operation.keyspace == KEYSPACE) {
@@ -103,9 +107,9 @@ impl UncommittedElements {
         }
     }
 
-    /// Called when a batch is no longer in flight. If the batch has failed, the order is wrong from
-    /// then on. That does no harm: all batches that are computed from it fail, too, and so do the
-    /// replies that depend on them.
+    /// Removes a batch that is no longer in flight from the index. If the batch failed, this leaves
+    /// the index wrong, which is harmless because all batches and replies that depend on it fail
+    /// too.
     pub(super) fn retire(&mut self, batch: &WriteBatch, number: BatchNumber) {
         match &mut self.order {
             Some(order) if self.newest > number => order.retire(number, batch),
@@ -114,21 +118,22 @@ impl UncommittedElements {
         }
     }
 
-    /// Called after operations have moved within their batch.
+    /// Invalidates the key-order index after operations have moved within their batch.
     pub(super) fn drop_order(&mut self) {
         self.order = None;
     }
 
-    /// Called after uncommitted changes were taken back.
+    /// Invalidates the index and the cached summaries after uncommitted changes were rolled back.
     pub(super) fn forget(&mut self) {
         self.order = None;
         self.clear_summaries();
     }
 
-    /// Called when changes have failed, or other writers may have changed collections.
+    /// Invalidates the cached summaries, because changes have failed or another writer may have
+    /// modified the collections.
     pub(super) fn clear_summaries(&mut self) {
         if !self.summaries.is_empty() {
-            // Frees the memory, too: this node may not lead the shard any more.
+            // Replace the map to free its memory, because this node may no longer lead the shard.
             self.summaries = HashMap::default();
         }
     }
@@ -140,8 +145,9 @@ impl State {
         self.stage_record(key, blocks::single(key, value));
     }
 
-    /// Changes a record of a collection in the open batch. This replaces an earlier change, unless that
-    /// precedes a savepoint: a block that gets many elements is written once.
+    /// Stages a change to a collection's record in the open batch. It replaces any change to that
+    /// record since the last savepoint, so that a block that receives many elements is written only
+    /// once.
     pub fn stage_record(&mut self, key: &[u8], effect: Effect<'_>) {
         uncontained(|| self.add_change(key, effect));
     }
@@ -163,12 +169,13 @@ impl State {
         }
     }
 
-    /// Whether there may be uncommitted changes of elements.
+    /// Returns whether any elements may have uncommitted changes.
     fn has_elements(&self) -> bool {
         self.is_uncommitted(self.elements.newest)
     }
 
-    /// The newest uncommitted change of an element that is never in a block.
+    /// Returns the newest uncommitted change to an element. The element must be of a kind that is
+    /// never stored in a block.
     pub fn find_element(&mut self, key: &[u8]) -> Option<ElementChange<'_>> {
         if !self.has_elements() {
             return None;
@@ -181,7 +188,7 @@ impl State {
         Some(ElementChange { value, batch })
     }
 
-    /// The uncommitted records of a collection. `None` if there are none.
+    /// Returns the uncommitted records of a collection, or `None` if there are none.
     pub fn changed_records(&mut self, id: CollectionId) -> Option<ChangedRecords<'_>> {
         if !self.has_elements() {
             return None;
@@ -198,8 +205,9 @@ impl State {
         self.elements.order.as_ref()?.of(self, id)
     }
 
-    /// Passes the cached summary of a collection to `read`. Also returns the batch that has changed
-    /// it, unless that has completed: then a reply need not wait for it.
+    /// Calls `read` with the cached summary of a collection, if there is one. Also returns the
+    /// batch that last changed it if that is still uncommitted, because the reply must then wait
+    /// for it.
     #[inline]
     pub fn read_summary<R>(
         &self,
@@ -210,12 +218,12 @@ impl State {
         Some((read(summary), summary.batch.filter(|batch| self.is_uncommitted(batch.number))))
     }
 
-    /// Whether a batch is open or in flight.
+    /// Returns whether a batch is still open or in flight.
     fn is_uncommitted(&self, number: BatchNumber) -> bool {
         number >= self.oldest_uncommitted()
     }
 
-    /// The oldest batch in flight, or the open one.
+    /// Returns the number of the oldest batch in flight, or of the open batch if there is none.
     fn oldest_uncommitted(&self) -> BatchNumber {
         self.in_flight.front().map_or(self.open.number, |it| it.proposed.number)
     }
@@ -229,23 +237,25 @@ impl State {
         summaries.insert(id, summary);
     }
 
-    /// The cached summary of a collection, to update it.
+    /// Returns the cached summary of a collection for updating.
     #[inline]
     pub fn summary_mut(&mut self, id: CollectionId) -> Option<&mut Summary> {
         self.elements.summaries.get_mut(&id)
     }
 
-    /// Called when a collection was removed, or changed without an update of its summary.
+    /// Invalidates the summary of a collection that was removed, or changed without updating its
+    /// summary.
     pub fn drop_summary(&mut self, id: CollectionId) {
         self.elements.summaries.remove(&id);
     }
 
-    /// Called when another node may have changed collections.
+    /// Invalidates all cached summaries, because another node may have changed the collections.
     pub fn clear_summaries(&mut self) {
         self.elements.clear_summaries();
     }
 
-    /// Whether the observer must be notified of all changed keys, also if only elements change.
+    /// Returns whether the observer must be notified of every changed key, even if only its
+    /// elements changed.
     pub fn notes_changes(&self) -> bool {
         self.observed.wants_all()
     }
@@ -262,7 +272,7 @@ mod tests {
     use crate::fake::write_queues;
     use crate::{Accepted, BatchError, Log, Proposed, QueueId, WatchFlag, WriteQueue};
 
-    /// The keys of the uncommitted records of a list, the removed ones last.
+    /// Returns the keys of a list's uncommitted records, with the removed ones last.
     fn changed_items(state: &mut State, id: CollectionId) -> Vec<Vec<u8>> {
         let Some(changed) = state.changed_records(id) else { return Vec::new() };
         let from = id.key(Part::Items, &[]);

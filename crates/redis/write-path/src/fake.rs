@@ -1,4 +1,4 @@
-//! Logs for tests. The test completes their batches.
+//! Fake logs for tests, which complete batches manually.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ impl Log for StalledLog {
     }
 }
 
-/// Write queues whose logs complete nothing by themselves.
+/// Creates `count` write queues whose batches stay in flight until the test completes them.
 pub fn write_queues(count: u16) -> WriteQueues {
     let routing = if count == 1 { Routing::One } else { Routing::FirstByte { count } };
     WriteQueues::new(routing, (0..count).map(|_| Arc::new(StalledLog) as Arc<dyn Log>))

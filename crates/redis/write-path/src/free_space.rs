@@ -1,14 +1,14 @@
-//! Logs when the disk of the store becomes full, and when it has space again.
+//! Logs a message when the store's disk fills up, and again when it has free space.
 
 use std::time::Duration;
 
 use aryavarth::{Fullness, KvStore};
 use aryavarth_base::clock;
 
-/// Interval between checks.
+/// Interval between checks of free disk space.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The last logged state.
+/// Remembers the last logged state of the disk, so that only changes are logged.
 #[derive(Debug)]
 pub struct VolumeWatch {
     logged: Fullness,
@@ -22,7 +22,7 @@ impl Default for VolumeWatch {
 }
 
 impl VolumeWatch {
-    /// Logs a change of the free space, if a check is due.
+    /// Checks the free disk space if a check is due, and logs any change of state.
     pub fn look(&mut self, store: &KvStore) {
         let now = clock::monotonic();
         if now.saturating_sub(self.checked) < INTERVAL {

@@ -1,14 +1,15 @@
-//! How a queue behaves while its disk is full.
+//! How a write queue behaves while its disk is full.
 //!
-//! Each batch has a [`Claim`](aryavarth::Claim) on the reserve of the store, which is the weakest
-//! claim of its commands. On a full disk, a queue changes its behavior in three ways:
+//! The store reserves some disk space, and each batch has a [`Claim`](aryavarth::Claim) on that
+//! reserve, which is the weakest claim among its commands. On a full disk, a queue changes its
+//! behavior in three ways:
 //!
-//! - Each command gets its own batch. Otherwise a refused `SET` would take the `LPOP` of another
-//!   client with it, and many small removals together could exceed the reserve.
-//! - A replicated log has only a few bytes in flight, because the replicas report the state of
-//!   their disks only after they have appended an entry.
-//! - No command is accepted while garbage occupies the reserve. The batches in flight then complete,
-//!   so that compaction can rewrite their segments.
+//! - Each command gets its own batch. Otherwise, a rejected `SET` would also fail another client's
+//!   `LPOP`, and many small removals could together exceed the reserve.
+//! - A replicated log keeps only a few bytes in flight, because replicas report the state of their
+//!   disks only after appending an entry.
+//! - No command is accepted while garbage occupies the reserve. This lets the batches in flight
+//!   complete, so that compaction can rewrite their segments.
 
 use std::time::Duration;
 
@@ -17,24 +18,25 @@ use aryavarth_base::clock;
 
 use super::State;
 
-/// Maximum time for which writes wait until compaction has restored the reserve.
+/// Maximum time that writes wait for compaction to restore the disk reserve.
 const MAX_COMPACTION_WAIT: Duration = Duration::from_secs(10);
-/// Bytes in flight to the replicas, above which a queue with a full disk accepts no command.
+/// Number of bytes in flight to the replicas at which a queue with a full disk stops accepting
+/// commands.
 const MAX_IN_FLIGHT: u64 = 32 << 10;
 
-/// What a queue knows about its disk.
+/// A write queue's cached view of how full its disk is.
 #[derive(Default)]
 pub(crate) struct DiskState {
-    /// The state when the first command of the open batch was accepted. It applies to all commands
-    /// of that batch.
+    /// How full the disk was when the open batch accepted its first command. This applies to every
+    /// command in the batch.
     of_open_batch: Option<Fullness>,
-    /// When writes began to wait for compaction, by the monotonic clock.
+    /// Monotonic timestamp at which writes started waiting for compaction.
     backlogged_since: Option<Duration>,
 }
 
 impl State {
-    /// Asks the log for the state of its disk. If compaction has not caught up in time, it may be
-    /// unable to free anything, so the rest of the reserve is kept for removes.
+    /// Returns how full the log's disk is. If compaction has not caught up in time, it may be
+    /// unable to free anything, so the rest of the reserve is then kept for removals.
     fn check_disk(&mut self) -> Fullness {
         let fullness = self.log.fullness();
         if fullness != Fullness::Backlogged {
@@ -46,15 +48,16 @@ impl State {
         if now < since + MAX_COMPACTION_WAIT { fullness } else { Fullness::Exhausted }
     }
 
-    /// Whether work that proposes many batches of its own must let compaction catch up first.
+    /// Returns whether bulk work that proposes its own batches must wait for compaction to catch
+    /// up.
     pub fn awaits_compaction(&mut self) -> bool {
         self.check_disk() == Fullness::Backlogged
     }
 
-    /// Whether the next command must wait because the disk is full.
+    /// Returns whether the next command must wait because the disk is full.
     #[inline]
     pub(super) fn awaits_disk(&mut self) -> bool {
-        // Background work may have begun the batch without a check.
+        // Background work may have started the open batch without checking the disk.
         let needs_check = matches!(self.disk.of_open_batch, None | Some(Fullness::Backlogged));
         if self.open.batch.is_empty() || needs_check {
             self.disk.of_open_batch = Some(self.check_disk());
@@ -64,13 +67,14 @@ impl State {
                 || self.log.window().is_some() && self.bytes_in_flight >= MAX_IN_FLIGHT)
     }
 
-    /// Whether the disk was full, or about to be, when the open batch began.
+    /// Returns whether the disk was full or almost full when the open batch was started.
     #[inline]
     pub(super) fn has_full_disk(&self) -> bool {
         self.disk.of_open_batch >= Some(Fullness::Tight)
     }
 
-    /// Forgets the state of the disk, because the open batch is replaced by one from elsewhere.
+    /// Clears the cached disk state when the open batch is replaced by one that was built
+    /// elsewhere.
     pub(super) fn forget_disk_state(&mut self) {
         self.disk.of_open_batch = None;
     }

@@ -81,22 +81,23 @@ use self::watch::Watches;
 
 /// Maximum number of empty batches kept for reuse.
 const SPARE: usize = 4;
-/// Larger batches are not kept.
+/// Maximum size, in bytes, of a batch whose allocation is kept for reuse.
 const SPARE_BYTES: u64 = 1 << 20;
-/// How long writes that add data fail at once after the disk was full.
+/// How long writes that add data are rejected immediately after a disk-full error.
 const DISK_FULL_PAUSE: Duration = Duration::from_millis(100);
 
-/// Interval at which a waiting thread checks its condition in any case: a batch can also complete while the
-/// queue is locked.
+/// Interval at which a waiting thread rechecks its condition without being notified, because a
+/// batch can also complete synchronously under the queue's lock.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(1);
 
-/// How long the other tasks of a thread wait while one of them waits for a locked queue.
+/// How long a task may block its thread on the queue's lock before the thread's other tasks are
+/// moved elsewhere.
 const BLOCKING_WAIT: Duration = Duration::from_millis(10);
 
-/// Evaluates and proposes the writes of one shard. Shared by all workers.
+/// Evaluates and proposes the writes of one shard. It is shared by all workers.
 ///
-/// The alignment keeps queues off each other's cache lines, and off the pairs of lines that
-/// CPUs fetch.
+/// The 128-byte alignment prevents false sharing between queues, including within the pairs of
+/// cache lines that CPUs prefetch together.
 #[repr(align(128))]
 pub struct WriteQueue {
     state: Mutex<State>,
@@ -107,13 +108,14 @@ pub struct WriteQueue {
     long_proposals: AtomicUsize,
 }
 
-/// The open batch and the batches in flight. Locked while a command is evaluated.
+/// The mutable state of a write queue, including the open batch and the batches in flight. It is
+/// locked while a command is evaluated.
 pub struct State {
     queue_id: QueueId,
     open: Open,
     in_flight: VecDeque<InFlight>,
     bytes_in_flight: u64,
-    /// Until this moment of the monotonic clock, each command gets its own batch.
+    /// Monotonic timestamp until which each command gets its own batch.
     single_until: Duration,
     watches: Watches,
     waiters: Waiters,
@@ -124,10 +126,11 @@ pub struct State {
     trouble: Trouble,
     locks: Locks,
     observed: Arc<Observed>,
-    /// Failed batches that a planted bug treats as batches in flight.
+    /// Failed batches that a bug planted by the simulation keeps visible as if they were still in
+    /// flight.
     #[cfg(feature = "simulation")]
     stale: Vec<InFlight>,
-    /// The chain of the open batch and of those in flight.
+    /// The chain that the open batch and the batches in flight belong to.
     chain: Chain,
     chain_state: ChainState,
     gathering: Gathering,
@@ -135,25 +138,26 @@ pub struct State {
     disk: full_disk::DiskState,
 }
 
-/// What the open batch waits for while no batch is in flight: the clients that were just answered,
-/// at most for the [`gathering_time`](aryavarth::gathering_time) of their batch.
+/// The group commit delay. While no batch is in flight, the open batch waits for the next writes of
+/// the clients that were just answered, for at most the
+/// [`gathering_time`](aryavarth::gathering_time) of their last batch.
 #[derive(Clone, Copy, Debug, Default)]
 struct Gathering {
-    /// Number of effects to wait for.
+    /// Number of effects to wait for before proposing the open batch.
     expected: usize,
-    /// The deadline, by the monotonic clock.
+    /// Monotonic deadline after which the open batch is proposed regardless.
     until: Duration,
 }
 
-/// Batches that completed together.
+/// A summary of batches that completed together.
 #[derive(Default)]
 struct CompletedBatches {
-    /// Number of their effects.
+    /// Total number of effects in the batches.
     operations: usize,
     bytes: u64,
-    /// When the last of them was proposed.
+    /// Monotonic timestamp at which the last of the batches was proposed.
     proposed_at: Duration,
-    /// Those of which the observer is notified when the queue is no longer locked, in order.
+    /// Batches to report to the observer, in order, once the queue has been unlocked.
     unobserved: Vec<(Arc<Proposed>, Vec<Note>)>,
 }
 
@@ -161,11 +165,11 @@ struct CompletedBatches {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ChainState {
     Valid,
-    /// A batch of the chain was not logged, so no later one will be.
+    /// A batch of the chain was not logged, so no later batch of that chain will be.
     Broken,
 }
 
-/// Whether commands can be evaluated in a new term.
+/// Whether a queue is ready to evaluate commands in a new Raft term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Readiness {
     Ready,
@@ -176,33 +180,35 @@ pub enum Readiness {
 struct Open {
     number: BatchNumber,
     batch: WriteBatch,
-    /// Number of operations before the last savepoint. They must not be replaced.
+    /// Number of operations before the last savepoint, which must not be replaced in place.
     fixed: usize,
-    /// Number of operations before the last request. It saves those that it replaces.
+    /// Number of operations staged before the current request. If the request replaces one of them,
+    /// the original is saved for rollback.
     before_request: usize,
     replaced: ReplacedElements,
     overlay: Overlay,
     notes: Vec<Note>,
-    /// Bytes of the descriptions among the notes, including those that were taken back.
+    /// Total size in bytes of the change descriptions in `notes`, including those that were rolled
+    /// back.
     described: usize,
 }
 
-/// A batch that the log has accepted and not completed.
+/// A batch that the log has accepted but not yet completed.
 struct InFlight {
     proposed: Arc<Proposed>,
     overlay: Overlay,
     notes: Vec<Note>,
-    /// Number of its effects, without those of the change stream.
+    /// Number of effects in the batch, excluding change stream records.
     operations: usize,
-    /// By the monotonic clock.
+    /// Monotonic timestamp at which the batch was proposed.
     proposed_at: Duration,
 }
 
-/// Why writes fail without a try.
+/// A condition under which writes are rejected without being attempted.
 #[derive(Clone, Debug)]
 enum Trouble {
     None,
-    /// The disk was full at this moment of the monotonic clock.
+    /// The disk was found to be full at this monotonic timestamp.
     DiskFull {
         since: Duration,
     },
@@ -211,7 +217,7 @@ enum Trouble {
 }
 
 impl WriteQueue {
-    /// The first batch has number 1.
+    /// Creates an empty queue whose first batch will have number 1.
     pub fn new(queue_id: QueueId, log: Arc<dyn Log>, observed: Arc<Observed>) -> WriteQueue {
         let outcomes = Arc::new(Outcomes::default());
         let state = State {
@@ -251,37 +257,41 @@ impl WriteQueue {
         WriteQueue { state, changed: Condvar::new(), outcomes, long_proposals }
     }
 
-    /// Locks the queue, to evaluate commands.
+    /// Locks the queue in order to evaluate commands.
     ///
-    /// A transaction can hold the lock for seconds. If a task of the node waits for it, heartbeats
-    /// continue on another thread.
+    /// A transaction can hold the lock for seconds. If one of the node's async tasks has to wait
+    /// for it, the other tasks, such as heartbeats, continue on another thread.
     pub fn lock(&self) -> MutexGuard<'_, State> {
         self.state.try_lock_for(BLOCKING_WAIT).unwrap_or_else(|| in_place(|| self.state.lock()))
     }
 
-    /// Locks the queue, unless another thread has locked it.
+    /// Locks the queue without blocking, or returns `None` if it is already locked.
     pub fn try_lock(&self) -> Option<MutexGuard<'_, State>> {
         self.state.try_lock()
     }
 
-    /// Locks the queue for `propose`, whose batch keeps the log busy for many milliseconds.
+    /// Runs `propose` under the queue's lock, for a batch that keeps the log busy for many
+    /// milliseconds. Other threads can detect this and avoid waiting.
     pub fn propose_long<R>(&self, propose: impl FnOnce(&mut State) -> R) -> R {
         self.long_proposals.fetch_add(1, Ordering::AcqRel);
         let mut state = self.lock();
         let proposed = propose(&mut state);
-        // For those who have skipped their flush. So the count falls while the queue is locked.
+        // Flush on behalf of threads that skipped their own flush. The counter is decremented
+        // before unlocking, so that none of them is missed.
         state.flush();
         self.long_proposals.fetch_sub(1, Ordering::AcqRel);
         proposed
     }
 
-    /// Whether a thread that serves others should not wait for the lock now.
+    /// Returns whether a long proposal is in progress, in which case threads that serve other
+    /// clients should not wait for the lock.
     #[inline]
     pub fn has_long_proposal(&self) -> bool {
         self.long_proposals.load(Ordering::Acquire) > 0
     }
 
-    /// Waits for a condition, and locks the queue. Not for workers.
+    /// Blocks until `is_met` returns `true`, and returns the locked queue. Must not be called on a
+    /// worker thread.
     pub fn lock_when(&self, mut is_met: impl FnMut(&mut State) -> bool) -> MutexGuard<'_, State> {
         let mut state = self.lock();
         while !is_met(&mut state) {
@@ -301,19 +311,19 @@ impl WriteQueue {
         self.state.is_locked()
     }
 
-    /// The results of completed batches.
+    /// Returns the results of completed batches.
     pub fn outcomes(&self) -> &Outcomes {
         &self.outcomes
     }
 
-    /// Proposes the open batch if that is due.
+    /// Proposes the open batch if it is due.
     pub fn flush(&self) {
         self.lock().flush();
     }
 
-    /// Called when the log has completed all batches up to `number`: the store contains their
-    /// effects now. Returns when to [flush](WriteQueue::flush) the queue, if it waits for more
-    /// writes.
+    /// Records that the log has completed all batches up to `number` and that the store contains
+    /// their effects. If the open batch is waiting for more writes, returns the time at which to
+    /// [flush](WriteQueue::flush) it.
     pub fn completed(&self, number: BatchNumber) -> Option<Duration> {
         let mut state = self.lock();
         let completed = state.retire(number);
@@ -328,8 +338,8 @@ impl WriteQueue {
         until
     }
 
-    /// Called when one batch in flight has failed. Batches computed from it will fail, too. The
-    /// batch completes afterwards.
+    /// Records that one batch in flight has failed, which dooms all batches computed from it. The
+    /// log must still complete the batch afterwards.
     pub fn refused(&self, number: BatchNumber, error: BatchError) {
         self.lock().chain_state = ChainState::Broken;
         self.outcomes.fail(number..=number, &error);
@@ -351,7 +361,7 @@ impl WriteQueue {
 /// An uncommitted effect on a key.
 pub struct Uncommitted<'a> {
     pub batch: BatchId,
-    /// The number of the operation in the batch.
+    /// The index of the operation within its batch.
     pub operation: usize,
     pub effect: Effect<'a>,
 }
@@ -366,10 +376,10 @@ impl State {
         BatchId { queue_id: self.queue_id, number }
     }
 
-    /// Begins a term of this node's leadership, in which the next commands are evaluated.
+    /// Prepares the queue to evaluate commands in a new term of this node's leadership.
     ///
-    /// Other nodes may have led between two terms and written to watched keys, so this triggers all
-    /// watches.
+    /// This triggers all watches, because other nodes may have led since the previous term and
+    /// written to watched keys.
     pub fn lead(&mut self, term: Term) -> Readiness {
         if self.is_in_term(term) {
             return Readiness::Ready;
@@ -381,16 +391,18 @@ impl State {
             return Readiness::Pending;
         }
         self.watches.touched_all();
-        // Other leaders may have changed collections.
+        // Invalidate the cached collection state, because other leaders may have changed the
+        // collections.
         self.elements = UncommittedElements::default();
         self.chain = Chain { term, number: self.chain.number + 1 };
         self.chain_state = ChainState::Valid;
-        // Otherwise the first batch takes all commands that have waited for a leader.
+        // Start pacing immediately, or the first batch would take every command that was waiting
+        // for a leader.
         self.pacing = pacing::Pacing::new(self.log.backpressure());
         Readiness::Ready
     }
 
-    /// The term of all uncommitted effects.
+    /// Returns the Raft term in which all uncommitted effects were computed.
     pub fn term(&self) -> Term {
         self.chain.term
     }
@@ -400,12 +412,14 @@ impl State {
         self.chain
     }
 
-    /// Whether [`lead`](State::lead) was called for this term, and no batch has been refused since.
+    /// Returns whether [`lead`](State::lead) was called for `term` and no batch has been rejected
+    /// since.
     pub fn is_in_term(&self, term: Term) -> bool {
         self.chain.term == term && self.chain_state == ChainState::Valid
     }
 
-    /// Ends the current chain and triggers all watches: keys may move to another queue.
+    /// Breaks the current chain and triggers all watches, because keys may be moving to another
+    /// queue.
     pub fn renew(&mut self) {
         self.elements.clear_summaries();
         self.watches.touched_all();
@@ -417,7 +431,7 @@ impl State {
         &mut self.locks
     }
 
-    /// The newest uncommitted effect on `key`.
+    /// Returns the newest uncommitted effect on `key`, if any.
     pub fn find(&mut self, keyspace: KeyspaceNumber, key: &[u8]) -> Option<Uncommitted<'_>> {
         let State { queue_id, open, in_flight, .. } = self;
         let id = |number| BatchId { queue_id: *queue_id, number };
@@ -447,12 +461,12 @@ impl State {
         }
     }
 
-    /// Whether there are no uncommitted effects.
+    /// Returns whether the queue has no uncommitted effects.
     pub fn is_quiet(&self) -> bool {
         self.in_flight.is_empty() && self.open.batch.is_empty()
     }
 
-    /// The newest batch with uncommitted effects.
+    /// Returns the newest batch that has uncommitted effects.
     pub fn newest_uncommitted(&self) -> Option<BatchId> {
         if self.open.batch.is_empty() {
             self.in_flight.back().map(|batch| self.id(batch.proposed.number))
@@ -461,14 +475,15 @@ impl State {
         }
     }
 
-    /// Called for each key that is written, also if only elements of its collection are.
+    /// Notifies watches and blocked clients that `key` was written. Must be called even if only
+    /// elements of its collection changed.
     #[inline]
     pub fn touched(&mut self, keyspace: KeyspaceNumber, key: &[u8], change: Change) {
         self.watches.touched(keyspace, key);
         self.waiters.touched(keyspace, key, change);
     }
 
-    /// Why a command that adds data would fail, if so.
+    /// Returns the error with which a command that adds data would currently fail, if any.
     pub fn refusal(&self) -> Option<BatchError> {
         match &self.trouble {
             Trouble::None => None,
@@ -479,7 +494,8 @@ impl State {
         }
     }
 
-    /// Why the last write that was tried failed, if it did.
+    /// Returns the error of the last attempted write, if it failed because the disk was full or the
+    /// log is fenced.
     pub fn trouble(&self) -> Option<BatchError> {
         match &self.trouble {
             Trouble::None => None,
@@ -488,7 +504,7 @@ impl State {
         }
     }
 
-    /// Why any write would fail, if so.
+    /// Returns the error with which all writes fail if the log is fenced.
     pub fn fence(&self) -> Option<BatchError> {
         match &self.trouble {
             Trouble::Fenced(error) => Some(error.clone()),
@@ -501,19 +517,20 @@ impl State {
         self.watches.add(keyspace, key, flag);
     }
 
-    /// The commands that wait for keys of the queue.
+    /// Returns the commands that are blocked on this queue's keys.
     #[inline]
     pub fn waiters(&mut self) -> &mut Waiters {
         &mut self.waiters
     }
 
-    /// Stops to watch `key` in all keyspaces.
+    /// Stops watching `key` in all keyspaces.
     pub fn unwatch(&mut self, key: &[u8], flag: &WatchFlag) {
         self.watches.remove(key, flag);
     }
 
-    /// Called when two databases exchange their keyspaces: triggers the watches on keys that exist
-    /// in either, and moves the others and the waiting commands along with their databases.
+    /// Updates watches and blocked clients when two databases swap keyspaces. Watches on keys that
+    /// exist in either are triggered, while other watches and blocked clients follow their
+    /// database.
     pub fn swap_watched(&mut self, one: &Keyspace, other: &Keyspace) {
         self.watches.swap(one, other);
         self.waiters.swap(one.number(), other.number());

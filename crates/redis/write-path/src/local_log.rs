@@ -1,4 +1,5 @@
-//! The log of a single server. The durability policy decides when a batch is committed.
+//! The log of a standalone server. The durability policy determines when a batch counts as
+//! committed.
 //!
 //! ```text
 //!  os, interval:  propose ─▶ append + apply ─▶ committed
@@ -14,11 +15,13 @@ use aryavarth::{Durability, Fullness, KvStore};
 use super::committer::{Entry, SyncQueue};
 use super::{Accepted, BatchError, BatchNumber, Log, Proposed};
 
-/// What an acknowledged write survives. Can change while the server runs.
+/// The current durability setting, which determines the failures that an acknowledged write
+/// survives. It can be changed at runtime.
 #[derive(Debug)]
 pub struct DurabilityPolicy(AtomicU64);
 
-/// Stands for `Always`; other numbers are an interval in milliseconds, 0 for `Os`.
+/// The encoding of `Durability::Always`. 0 encodes `Os`, and any other value is a sync interval in
+/// milliseconds.
 const ALWAYS: u64 = u64::MAX;
 
 impl DurabilityPolicy {
@@ -34,7 +37,7 @@ impl DurabilityPolicy {
         }
     }
 
-    /// Applies from the next batch on.
+    /// Changes the policy, starting with the next batch.
     pub fn set(&self, durability: Durability) {
         self.0.store(encode(durability), Ordering::Relaxed);
     }
@@ -48,7 +51,7 @@ fn encode(durability: Durability) -> u64 {
     }
 }
 
-/// The log of a single server.
+/// The log of a standalone server, which writes batches directly to the local store.
 pub struct LocalLog {
     store: KvStore,
     policy: Arc<DurabilityPolicy>,
@@ -64,10 +67,11 @@ impl LocalLog {
 impl Log for LocalLog {
     fn propose(&self, proposed: &Arc<Proposed>) -> Result<Accepted, BatchError> {
         self.queue.metrics().batch(&proposed.batch);
-        // After a change of the policy, batches in flight must come first.
+        // Commit immediately only if nothing is in flight, because batches queued under an earlier
+        // policy must be applied first.
         if self.policy.get() != Durability::Always && self.queue.is_idle() {
             let written = self.store.write_unsynced(&proposed.batch);
-            // If the outcome is unknown, the log may have the batch.
+            // If the outcome is unknown, the log may contain the batch, so it still needs a sync.
             if written.as_ref().err().is_none_or(aryavarth::Error::is_outcome_unknown) {
                 self.queue.note_written(proposed.batch.bytes());
                 self.queue.mark_unsynced();

@@ -1,11 +1,13 @@
-//! The write locks of a queue. A writer on a thread of its own locks the keys that it uses, or all keys.
+//! The key locks of a write queue. A long-running writer on its own thread locks either the keys
+//! that it uses or all keys.
 //!
 //! ```text
 //!  in order of arrival:   {a, b} held │ {c} held │ {b, d} waits │ all keys waits │ {e} waits
 //! ```
 //!
-//! A lock waits for the earlier ones that share a key with it. Commands on workers wait only for held
-//! locks, and reads never wait. [`WriteLock`](aryavarth_keyspace::write_lock::WriteLock) takes and releases a lock.
+//! A lock request waits for all earlier ones that share a key with it. Commands on workers wait
+//! only for locks that are already held, and reads never wait.
+//! [`WriteLock`](aryavarth_keyspace::write_lock::WriteLock) acquires and releases a lock.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, LazyLock};
@@ -15,7 +17,8 @@ use aryavarth_types::elements::CollectionId;
 /// The keys that a lock covers.
 #[derive(Debug)]
 pub enum Locked {
-    /// The sorted hashes of some keys, in all databases. A collision only makes a command wait.
+    /// The sorted hashes of specific keys, regardless of database. A hash collision only causes an
+    /// unnecessary wait.
     Keys(Vec<u64>),
     All,
 }
@@ -39,7 +42,8 @@ impl Locked {
         }
     }
 
-    /// Whether both cover a key. With many keys this takes long, so the queue must not be locked.
+    /// Returns whether the two locks have a key in common. This is slow for many keys, so do not
+    /// call it while the queue is locked.
     pub fn overlaps(&self, other: &Locked) -> bool {
         match self {
             Locked::Keys(hashes) => other.is_all() || hashes.iter().any(|hash| other.has(*hash)),
@@ -49,33 +53,35 @@ impl Locked {
 }
 
 fn hash(key: &[u8]) -> u64 {
-    // Random, so that no client can choose a key that collides with that of another client.
+    // Use a random seed, so that a client cannot craft a key that collides with another client's.
     static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
     HASHER.hash_one(key)
 }
 
 #[derive(Debug)]
 struct Lock {
-    /// Also identifies the lock.
+    /// The keys that the lock covers. The `Arc`'s address also serves as the lock's identity.
     locked: Arc<Locked>,
     is_held: bool,
-    /// Whether its holder runs a script that has taken too long.
+    /// Whether the lock's holder is running a script that has exceeded the busy threshold.
     is_busy: bool,
-    /// Whether a command waits for it.
+    /// Whether a command is waiting for this lock.
     is_awaited: bool,
-    /// The large collections that its holder uses. `None` if they are unknown.
+    /// The large collections that the lock's holder uses, or `None` if they are unknown.
     collections: Option<Vec<CollectionId>>,
 }
 
-/// The locks of a queue. Nearly always empty, and never more than there are threads.
+/// The held and pending key locks of a queue. There are usually none, and never more than there are
+/// threads.
 #[derive(Debug, Default)]
 pub struct Locks {
     locks: Vec<Lock>,
-    /// Whether a command waits for several locks. No further one is granted until they are removed.
+    /// Whether a command is waiting for several locks. To avoid starving it, no new lock is granted
+    /// until those are removed.
     are_draining: bool,
 }
 
-/// For those that write without a lock.
+/// Methods for writers that do not take a lock themselves.
 impl Locks {
     fn held(&self) -> impl Iterator<Item = &Lock> {
         self.locks.iter().filter(|lock| lock.is_held)
@@ -94,18 +100,20 @@ impl Locks {
         self.held().any(|lock| lock.locked.has(hash(key)))
     }
 
-    /// Whether the elements of a collection must stay. Its root may have expired, or may not be
-    /// written yet.
+    /// Returns whether a lock protects the collection's elements from being removed, even though
+    /// its root may have expired or not been written yet.
     pub fn cover_collection(&self, id: CollectionId) -> bool {
         self.held().any(|lock| lock.collections.as_ref().is_none_or(|ids| ids.contains(&id)))
     }
 
-    /// Whether commands are refused instead of delayed, because a script has taken too long.
+    /// Returns whether commands are rejected instead of delayed, because a script has run for too
+    /// long.
     pub fn are_busy(&self) -> bool {
         self.held().any(|lock| lock.is_busy)
     }
 
-    /// Whether a command with these keys has to wait. If so, notes that at the locks.
+    /// Returns whether a command on `keys` has to wait, and marks the locks that block it as
+    /// awaited.
     pub fn delay<'k>(&mut self, keys: impl IntoIterator<Item = &'k [u8]>) -> bool {
         if !self.are_held() {
             return false;
@@ -119,12 +127,13 @@ impl Locks {
         for lock in self.locks.iter_mut().filter(is_in_the_way) {
             (lock.is_awaited, count) = (true, count + 1);
         }
-        // Otherwise one key could always be locked again before the other one is free.
+        // Stop granting locks, or the command could starve because one key is always relocked
+        // before the other is free.
         self.are_draining |= count > 1;
         count > 0
     }
 
-    /// As [`delay`](Locks::delay), for a command that may write any key.
+    /// Like [`delay`](Locks::delay), for a command that may write any key.
     pub fn delay_for_any_key(&mut self) -> bool {
         for lock in self.locks.iter_mut().filter(|lock| lock.is_held) {
             (lock.is_awaited, self.are_draining) = (true, true);
@@ -133,13 +142,13 @@ impl Locks {
     }
 }
 
-/// For those that take a lock.
+/// Methods for writers that acquire and release locks.
 impl Locks {
     fn get_mut(&mut self, locked: &Arc<Locked>) -> Option<&mut Lock> {
         self.locks.iter_mut().find(|lock| Arc::ptr_eq(&lock.locked, locked))
     }
 
-    /// Adds a lock that is not held yet. Returns the earlier ones.
+    /// Enqueues a lock request, and returns the locks that are ahead of it.
     pub fn request(&mut self, locked: &Arc<Locked>) -> Vec<Arc<Locked>> {
         let earlier = self.locks.iter().map(|lock| Arc::clone(&lock.locked)).collect();
         let locked = Arc::clone(locked);
@@ -157,8 +166,8 @@ impl Locks {
         self.get_mut(locked).is_some()
     }
 
-    /// Grants a lock whose earlier ones are removed, unless a command waits for several locks. Returns
-    /// whether it did.
+    /// Grants a lock unless a command is waiting for several locks, and returns whether it was
+    /// granted. The earlier locks that conflict with it must have been removed.
     pub fn try_grant(&mut self, locked: &Arc<Locked>) -> bool {
         let may_grant = !self.are_draining;
         if may_grant && let Some(lock) = self.get_mut(locked) {
@@ -167,26 +176,28 @@ impl Locks {
         may_grant
     }
 
-    /// Makes the locks [busy](Locks::are_busy) until their release. The caller has locked all keys.
+    /// Marks the held locks as [busy](Locks::are_busy) until they are released. The caller must
+    /// hold the lock on all keys.
     pub fn declare_busy(&mut self) {
         self.locks.iter_mut().for_each(|lock| lock.is_busy = lock.is_held);
     }
 
-    /// Limits a lock to these large collections. Until then, it covers all.
+    /// Narrows a lock to the given large collections. Until this is called, it covers all of them.
     pub fn set_collections(&mut self, locked: &Arc<Locked>, ids: Vec<CollectionId>) {
         if let Some(lock) = self.get_mut(locked) {
             lock.collections = Some(ids);
         }
     }
 
-    /// Makes a lock cover a new collection, too.
+    /// Extends a lock to cover a newly created collection.
     pub fn add_collection(&mut self, locked: &Arc<Locked>, id: CollectionId) {
         if let Some(Lock { collections: Some(ids), .. }) = self.get_mut(locked) {
             ids.push(id);
         }
     }
 
-    /// Lets commands write the keys again. Later locks still wait. Returns whether commands have waited.
+    /// Releases a lock so that commands can write its keys, and returns whether any were waiting.
+    /// Later lock requests keep waiting until it is removed.
     pub fn release(&mut self, locked: &Arc<Locked>) -> bool {
         self.get_mut(locked)
             .is_some_and(|lock| std::mem::take(&mut lock.is_held) && lock.is_awaited)

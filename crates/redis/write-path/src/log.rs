@@ -1,5 +1,5 @@
-//! What a write queue needs from its log: it accepts batches in order, and reports when they have
-//! completed.
+//! The interface between a write queue and its log, which accepts batches in order and reports when
+//! they complete.
 
 use std::sync::Arc;
 
@@ -8,56 +8,58 @@ use aryavarth_topology::{Backpressure, Chain};
 
 use super::{BatchError, BatchNumber};
 
-/// A batch as proposed to the log.
+/// A batch that has been proposed to the log.
 pub struct Proposed {
-    /// Its place in the order of the queue.
+    /// The batch's sequence number within its queue.
     pub number: BatchNumber,
-    /// Its effects. Never empty.
+    /// The effects to commit. There is always at least one.
     pub batch: Arc<WriteBatch>,
-    /// The chain of batches from which it was computed. Logs that can refuse batches need it.
+    /// The chain of batches that this one was computed from, so that a log that rejects a batch can
+    /// reject its successors.
     pub chain: Chain,
-    /// The state of the disk under which its commands were accepted.
+    /// How full the disk was when the batch's commands were accepted.
     pub fullness: Fullness,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Accepted {
-    /// The batch is applied, and as durable as the policy requires.
+    /// The batch has been applied and is as durable as the policy requires.
     Committed,
-    /// The log reports the result later, by [`WriteQueue::completed`](super::WriteQueue::completed)
-    /// or [`WriteQueue::failed`](super::WriteQueue::failed).
+    /// The log will report the result later, through
+    /// [`WriteQueue::completed`](super::WriteQueue::completed) or
+    /// [`WriteQueue::failed`](super::WriteQueue::failed).
     InFlight,
 }
 
-/// Which batch numbers a log must receive.
+/// Whether a log tolerates gaps in the batch numbers that it receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// Only those of accepted batches.
+    /// The log needs only the numbers of accepted batches.
     WithGaps,
-    /// Every number. Refused batches are reported by `complete_after`.
+    /// The log needs every batch number, so rejected batches are reported through `complete_after`.
     WithoutGaps,
 }
 
-/// Makes the batches of a queue durable, and applies them.
+/// Makes a queue's batches durable and applies them to the store.
 ///
-/// Called while the queue is locked. So it must not call the queue before it returns.
+/// These methods are called while the queue is locked, so they must not call back into the queue.
 pub trait Log: Send + Sync {
-    /// Accepts the next batch. Batches complete in order.
+    /// Submits the next batch. Batches complete in the order in which they are proposed.
     ///
     /// # Errors
-    /// Why the batch was refused. Nothing of it was written, unless the error says that this is
-    /// unknown.
+    /// Fails if the batch is rejected. No part of it was written, unless the error says that the
+    /// outcome is unknown.
     fn propose(&self, batch: &Arc<Proposed>) -> Result<Accepted, BatchError>;
 
-    /// Completes `number`, a refused batch, after the batches in flight before it.
+    /// Completes the rejected batch `number` once all earlier batches in flight have completed.
     fn complete_after(&self, number: BatchNumber);
 
-    /// The limits for writes, if other replicas apply them slowly.
+    /// Returns the limits to impose on writes if other replicas are slow to apply them.
     fn backpressure(&self) -> Option<Backpressure> {
         None
     }
 
-    /// How full the disks are on which the batches are stored.
+    /// Returns how full the disks that store the batches are.
     fn fullness(&self) -> Fullness {
         Fullness::Ample
     }
@@ -66,8 +68,8 @@ pub trait Log: Send + Sync {
         Order::WithGaps
     }
 
-    /// Maximum number of batches in flight; `None` for no limit. Further writes are gathered until
-    /// a batch completes.
+    /// Returns the maximum number of batches in flight, or `None` for no limit. At the limit,
+    /// writes accumulate in the open batch until a batch completes.
     fn window(&self) -> Option<usize> {
         None
     }

@@ -1,14 +1,15 @@
-//! Histograms of atomics, and the statistics of the log.
+//! Lock-free histograms, and the log's sync and batch statistics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use aryavarth::WriteBatch;
 
-/// Buckets of a [`Histogram`]: powers of two, from 1.
+/// Number of buckets in a [`Histogram`], whose bounds are the powers of two starting at 1.
 pub const BUCKETS: usize = 40;
 
-/// A histogram. Bucket `n` counts values below 2^n and not below 2^(n-1).
+/// A lock-free histogram in which bucket `n` counts values that are at least 2^(n-1) and less than
+/// 2^n.
 #[derive(Debug)]
 pub struct Histogram {
     buckets: [AtomicU64; BUCKETS],
@@ -29,13 +30,14 @@ impl Histogram {
         self.sum.fetch_add(value, Ordering::Relaxed);
     }
 
-    /// Records a value. Only one thread may use this function on a histogram.
+    /// Records a value without atomic read-modify-write operations, so only one thread may call
+    /// this on a given histogram.
     #[inline]
     pub fn record_unshared(&self, value: u64) {
         self.record_many_unshared(value, 1);
     }
 
-    /// Records a value `times` times. Only one thread may use this function on a histogram.
+    /// Records a value `times` times. Only one thread may call this on a given histogram.
     #[inline]
     pub fn record_many_unshared(&self, value: u64, times: u64) {
         let bucket = (u64::BITS - value.leading_zeros()) as usize;
@@ -68,16 +70,16 @@ impl Histogram {
     }
 }
 
-/// Statistics of the log.
+/// Statistics about the log's syncs and batches.
 #[derive(Debug, Default)]
 pub struct LogMetrics {
-    /// Durations of syncs in microseconds.
+    /// Distribution of sync latencies, in microseconds.
     pub sync_micros: Histogram,
-    /// Syncs that failed.
+    /// Number of syncs that failed.
     pub failed_syncs: AtomicU64,
-    /// Operations of each batch.
+    /// Distribution of the number of operations per batch.
     pub batch_operations: Histogram,
-    /// Bytes of each batch.
+    /// Distribution of batch sizes, in bytes.
     pub batch_bytes: Histogram,
 }
 

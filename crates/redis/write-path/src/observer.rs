@@ -1,7 +1,7 @@
-//! Notifies observers of committed writes, for keyspace events, client-side caching and replicas. Also
-//! lets the change stream add its records to each batch.
+//! Notifies observers of committed writes, which drives keyspace events, client-side caching and
+//! replication. It also lets the change stream add its records to each batch.
 //!
-//! Usually there is no observer. Then a batch costs two relaxed loads.
+//! Usually nothing is observing, and the cost per batch is then two relaxed atomic loads.
 
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -13,44 +13,46 @@ use aryavarth_topology::{Database, ShardId};
 
 use super::BatchError;
 
-/// The number of a client. Never reused.
+/// A unique client identifier, which is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(pub u64);
 
-/// What observers need to know of a write besides its effects.
+/// Metadata attached to a batch, which tells observers what its effects alone do not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Note {
-    /// A keyspace event.
+    /// A keyspace event to publish once the batch commits.
     Event { class: KeyEvents, event: &'static str, database: Database, key: Box<[u8]> },
-    /// Only elements of the large collection at this key were changed, not its root. Only noted while
-    /// the observer wants all changes.
+    /// Elements of the large collection at this key changed, but its root record did not. This is
+    /// recorded only while the observer wants all changes.
     Changed { keyspace: KeyspaceNumber, key: Box<[u8]> },
-    /// The client that wrote the key, and does not want to be notified of that.
+    /// Identifies a client that wrote the key and does not want to be notified of its own write.
     Author { client: ClientId, key: Box<[u8]> },
-    /// Commands that make a change on a replica. So many `operations` of the batch were before it.
+    /// The commands that reproduce a change on a replica. `operations` is the number of batch
+    /// operations that preceded them.
     Described { keyspace: KeyspaceNumber, commands: Commands, operations: usize },
-    /// A description stands for this operation of the batch.
+    /// Marks an operation of the batch as already reproduced by the commands of a `Described` note.
     Covered { operation: usize },
-    /// A description stands for a [`Note::Changed`].
+    /// Marks a [`Note::Changed`] as already reproduced by the commands of a `Described` note.
     CoveredElements,
-    /// A change has no description, so replicas need a snapshot.
+    /// A change cannot be expressed as commands, so replicas need a new snapshot.
     Undescribed,
-    /// Encoded commands that only replicas get. The batch has no effects on keys.
+    /// Encoded commands that are sent only to replicas, in a batch that modifies no keys.
     Signal { kind: Signal, commands: Vec<u8> },
 }
 
 /// The purpose of a [`Note::Signal`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Signal {
-    /// It changes nothing, as `PING` and `PUBLISH`.
+    /// The signal changes no data, as with `PING` and `PUBLISH`.
     Message,
-    /// It changes the replica, so `WAIT` waits for it.
+    /// The signal modifies the replica, so `WAIT` waits for it.
     Change,
-    /// The change stream keeps the offsets of replicas from now on. New ones begin after `offset`.
+    /// From this point on, the change stream records replication offsets. New offsets start after
+    /// `offset`.
     Start { offset: u64 },
 }
 
-/// Encoded commands.
+/// A sequence of RESP-encoded commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Commands {
     pub packed: Vec<u8>,
@@ -67,7 +69,8 @@ impl Commands {
         self.count += 1;
     }
 
-    /// Calls `visit` with the words and the bytes of each command in `packed`, up to a malformed one.
+    /// Calls `visit` with the arguments and raw bytes of each command in `packed`, stopping at the
+    /// first malformed one.
     pub fn each<'p>(mut packed: &'p [u8], mut visit: impl FnMut(Args<'_>, &'p [u8])) {
         let most = packed.len();
         let limits = Limits { arguments: most, bulk: most, inline: most, caller: Caller::Known };
@@ -80,7 +83,7 @@ impl Commands {
 }
 
 impl Note {
-    /// Its memory in bytes.
+    /// Returns the memory used by the note, in bytes.
     pub fn size(&self) -> usize {
         let owned = match self {
             Note::Event { key, .. } | Note::Changed { key, .. } | Note::Author { key, .. } => {
@@ -94,17 +97,18 @@ impl Note {
     }
 }
 
-/// Is notified of committed writes.
+/// Receives notifications of committed writes.
 pub trait Observer: Send + Sync {
-    /// The effects of a batch are committed, and readers see them. The batches of a queue are in
-    /// order. The queue may be locked.
+    /// Called once a batch's effects are committed and visible to readers. Each queue reports its
+    /// batches in order, possibly while holding its lock.
     fn committed(&self, batch: &WriteBatch, notes: &[Note]);
 }
 
-/// Stores the changes of a batch in the batch itself.
+/// Adds change stream records to a batch, so that they commit atomically with the changes that they
+/// describe.
 pub trait Recorder: Send + Sync {
-    /// Called before a batch is proposed, while its queue is locked. `in_flight` is the newest uncommitted
-    /// effect on the head of the shard's stream.
+    /// Adds the records to `batch` just before it is proposed, with its queue locked. `in_flight`
+    /// is the newest uncommitted effect on the head of the shard's change stream.
     fn record(
         &self,
         shard: ShardId,
@@ -113,34 +117,34 @@ pub trait Recorder: Send + Sync {
         notes: &[Note],
     );
 
-    /// Called after a batch was committed.
+    /// Called after a batch has been committed.
     fn committed(&self);
 }
 
-/// Adds a record to each batch that says which writes the store has with it. Both calls come while the
-/// queue is locked.
+/// Adds a record to each batch that identifies which writes the store will contain once the batch
+/// commits. Both methods are called with the queue locked.
 pub trait Stamper: Send + Sync {
     /// Called before a batch is proposed, after the [`Recorder`]. May add one operation.
     fn stamp(&self, batch: &mut WriteBatch);
 
-    /// Called when the log has accepted or refused that batch.
+    /// Called when the log has accepted or rejected the batch that was last stamped.
     fn proposed(&self, outcome: Result<(), &BatchError>);
 }
 
-/// The observer of all write queues, if there is one.
+/// The observers and hooks shared by all write queues.
 #[derive(Default)]
 pub struct Observed {
-    /// Whether it wants to know of batches without notes.
+    /// Whether the observer also wants to be notified of batches that have no notes.
     wants_all: AtomicBool,
-    /// `notify-keyspace-events`
+    /// The `notify-keyspace-events` setting, as a bitset.
     events: AtomicU16,
     observer: OnceLock<Weak<dyn Observer>>,
-    /// Whether the feed is on. It is switched on only while no write is in flight.
+    /// Whether the replication feed is enabled. It is only enabled while no write is in flight.
     is_feed_on: AtomicBool,
-    /// Gets each batch while its queue is locked.
+    /// The replication feed, which receives each batch while its queue is locked.
     feed: OnceLock<Weak<dyn Observer>>,
     pub(super) recorder: OnceLock<Arc<dyn Recorder>>,
-    /// Whether the recorder needs descriptions.
+    /// Whether changes must be described as commands for the change stream recorder.
     is_recording: AtomicBool,
     pub(super) stamper: OnceLock<Arc<dyn Stamper>>,
 }
@@ -150,13 +154,13 @@ impl Observed {
         self.events.store(events.bits(), Ordering::Relaxed);
     }
 
-    /// The keyspace events that clients can subscribe to.
+    /// Returns the enabled classes of keyspace events.
     #[inline]
     pub fn events(&self) -> KeyEvents {
         KeyEvents::from_bits(self.events.load(Ordering::Relaxed))
     }
 
-    /// Adds an event to `notes`, if clients can subscribe to its class.
+    /// Adds a keyspace event to `notes` if its class is enabled.
     pub fn note_event(
         &self,
         notes: &mut Vec<Note>,
@@ -170,18 +174,18 @@ impl Observed {
         }
     }
 
-    /// Called once.
+    /// Registers the observer of committed writes. Call this only once.
     pub fn set_observer(&self, observer: Weak<dyn Observer>) {
-        // Only the first one is kept.
+        // If an observer is already registered, keep it.
         let _ = self.observer.set(observer);
     }
 
-    /// Whether the observer wants to know of all batches from now on.
+    /// Sets whether the observer is notified of every batch, including those without notes.
     pub fn want_all(&self, yes: bool) {
         self.wants_all.store(yes, Ordering::Release);
     }
 
-    /// Whether the observer wants to know of all batches.
+    /// Returns whether the observer wants to be notified of every batch.
     #[inline]
     pub fn wants_all(&self) -> bool {
         self.wants_all.load(Ordering::Relaxed)
@@ -192,9 +196,9 @@ impl Observed {
         !notes.is_empty() || self.wants_all()
     }
 
-    /// Called once.
+    /// Registers the replication feed. Call this only once.
     pub fn set_feed(&self, feed: Weak<dyn Observer>) {
-        // Only the first one is kept.
+        // If a feed is already registered, keep it.
         let _ = self.feed.set(feed);
     }
 
@@ -207,19 +211,19 @@ impl Observed {
         self.is_feed_on.load(Ordering::Relaxed)
     }
 
-    /// Called once, before the first write.
+    /// Registers the change stream recorder. Call this once, before the first write.
     pub fn set_recorder(&self, recorder: Arc<dyn Recorder>) {
-        // Only the first one is kept.
+        // If a recorder is already registered, keep it.
         let _ = self.recorder.set(recorder);
     }
 
-    /// Called once, before the first write.
+    /// Registers the stamper. Call this once, before the first write.
     pub fn set_stamper(&self, stamper: Arc<dyn Stamper>) {
-        // Only the first one is kept.
+        // If a stamper is already registered, keep it.
         let _ = self.stamper.set(stamper);
     }
 
-    /// From now on, changes are described for the recorder. Called before the first write.
+    /// Starts describing changes for the change stream recorder. Call this before the first write.
     pub fn begin_recording(&self) {
         self.is_recording.store(true, Ordering::Release);
     }
@@ -234,7 +238,8 @@ impl Observed {
         self.is_feed_on() || self.is_recording()
     }
 
-    /// Passes a committed batch to the feed, and wakes the consumers of changes. The queue must be locked.
+    /// Passes a committed batch to the replication feed and wakes the change stream's consumers.
+    /// The queue must be locked.
     pub(super) fn feed(&self, batch: &WriteBatch, notes: &[Note]) {
         if self.is_recording() {
             self.recorder.get().iter().for_each(|recorder| recorder.committed());

@@ -1,4 +1,4 @@
-//! The open batch: adds effects, replaces earlier ones, and takes them back.
+//! Operations on the open batch: staging effects, replacing earlier ones and rolling them back.
 
 use aryavarth::{Claim, Effect, KeyspaceNumber, Operation, WriteBatch};
 use aryavarth_base::containment::uncontained;
@@ -8,29 +8,31 @@ use aryavarth_topology::reserved::changes_head;
 use super::elements::UncommittedElements;
 use super::{BatchId, Change, Commands, Note, Open, State};
 
-/// Minimum size of a value that replaces an earlier one in the same batch, in bytes.
+/// Minimum size, in bytes, at which a value replaces an earlier write to its key in the same batch
+/// instead of being appended.
 #[cfg(not(any(test, feature = "simulation")))]
 const WORTH_REPLACING: usize = 4 << 10;
-/// Small, so that random commands test the replacement.
+/// Tests use a tiny threshold, so that random commands exercise in-place replacement.
 #[cfg(any(test, feature = "simulation"))]
 const WORTH_REPLACING: usize = 1;
 
-/// Maximum bytes of the descriptions of a batch. A script can change one value very often.
+/// Maximum total size of a batch's change descriptions, in bytes. It needs its own limit because a
+/// script can modify one value many times.
 const MAX_DESCRIBED: usize = 256 << 20;
 
-/// A position in the open batch, from which on effects can be taken back.
+/// A position in the open batch to which it can be rolled back.
 #[derive(Clone, Copy, Debug)]
 pub struct Savepoint {
-    /// Number of operations before it.
+    /// Number of operations in the batch when the savepoint was taken.
     pub operations: usize,
-    /// The number of operations that were fixed before.
+    /// Number of operations that were protected from replacement before this savepoint.
     fixed: usize,
     notes: usize,
     described: usize,
     raised_watches: usize,
 }
 
-/// Where the writes of a request begin.
+/// Marks where a request's writes start in the open batch, so that the request can be rolled back.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestStart {
     pub batch: BatchId,
@@ -41,7 +43,7 @@ pub struct RequestStart {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Staged {
     Added,
-    /// It has replaced an earlier effect of its transaction on the same key.
+    /// The effect replaced an earlier write to the same key by the same transaction.
     Replaced,
 }
 
@@ -51,18 +53,18 @@ impl State {
         self.id(self.open.number)
     }
 
-    /// Number of effects in the open batch, and their bytes.
+    /// Returns the number of effects in the open batch and their size in bytes.
     #[inline]
     pub fn gathered(&self) -> (usize, u64) {
         (self.open.batch.len(), self.open.batch.bytes())
     }
 
-    /// Bytes of the effects and the descriptions of the open batch.
+    /// Returns the size of the open batch in bytes, including its change descriptions.
     pub fn open_bytes(&self) -> usize {
         self.open.batch.bytes() as usize + self.open.described.min(MAX_DESCRIBED)
     }
 
-    /// Declares how much of the reserve of a full disk the next effects may use.
+    /// Declares how much of the reserved disk space the next effects may use if the disk is full.
     #[inline]
     pub fn declare(&mut self, claim: Claim) {
         self.open.batch.declare(claim);
@@ -75,9 +77,9 @@ impl State {
         self.touched(keyspace, key, Change::Any);
     }
 
-    /// Adds an effect of a transaction, whose operations begin with `first`. If possible, a large
-    /// value replaces an earlier one of the transaction: a bitmap that changes a hundred times is
-    /// written once.
+    /// Stages an effect of the transaction whose operations start at index `first`. Where possible,
+    /// a large value replaces the transaction's earlier write to the key, so that a bitmap modified
+    /// a hundred times is written once.
     #[inline(always)]
     pub fn stage_together(
         &mut self,
@@ -102,8 +104,8 @@ impl State {
         })
     }
 
-    /// The operation of the open batch, `first` or later, that a value of `length` bytes for `key`
-    /// can replace.
+    /// Returns the index, at or after `first`, of an operation that writing `length` bytes to `key`
+    /// can replace in place.
     fn replaced(
         &mut self,
         first: usize,
@@ -121,8 +123,8 @@ impl State {
         has_place.then_some(newest)
     }
 
-    /// Bytes that the open batch loses when the transaction that begins with operation `first`
-    /// writes `length` bytes to `key`.
+    /// Returns how many bytes of the open batch would be replaced if the transaction that starts at
+    /// operation `first` wrote `length` bytes to `key`.
     pub fn freed_by(
         &mut self,
         first: usize,
@@ -143,12 +145,13 @@ impl State {
         self.open.notes.extend(notes);
     }
 
-    /// The notes of the open batch.
+    /// Returns the notes attached to the open batch.
     pub fn notes(&self) -> &[Note] {
         &self.open.notes
     }
 
-    /// Adds the commands for a change of the open batch. `None` if it cannot be described.
+    /// Attaches the commands that reproduce a change on replicas. Pass `None` if the change cannot
+    /// be expressed as commands.
     pub fn describe(&mut self, keyspace: KeyspaceNumber, commands: Option<Commands>) {
         let Open { batch, notes, described, .. } = &mut self.open;
         *described += commands.as_ref().map_or(0, |it| it.packed.len() + size_of::<Note>());
@@ -162,22 +165,22 @@ impl State {
         }
     }
 
-    /// Notes that a description stands for the last effect.
+    /// Marks the last effect as already reproduced by a change description.
     pub fn cover_last(&mut self) {
         let last = self.open.batch.len().checked_sub(1);
         self.open.notes.extend(last.map(|operation| Note::Covered { operation }));
     }
 
-    /// Notes that a description stands for the changed elements of a collection.
+    /// Marks a collection's changed elements as already reproduced by a change description.
     pub fn cover_elements(&mut self) {
         self.open.notes.push(Note::CoveredElements);
     }
 
-    /// Adds commands for a change that has no effect, such as an expiry. They follow all uncommitted changes.
-    /// The caller must flush the queue.
+    /// Attaches replication commands for a change that writes nothing, such as an expiry. They are
+    /// ordered after all uncommitted changes, and the caller must flush the queue.
     pub fn describe_unwritten(&mut self, keyspace: KeyspaceNumber, commands: Commands) {
         if self.open.batch.is_empty() && self.observed.is_recording() {
-            // The record needs a batch.
+            // The change stream record needs a non-empty batch to travel in.
             self.stage_head();
         }
         if !self.open.batch.is_empty() {
@@ -191,35 +194,39 @@ impl State {
         }
     }
 
-    /// Begins the open batch, which must be empty, with a placeholder for the head of the change stream. The
-    /// recorder adds the head itself, and begins a new stream if there is none.
+    /// Starts the open batch, which must be empty, with a placeholder for the head of the change
+    /// stream. The recorder later adds the real head, creating a new stream if necessary.
     pub fn stage_head(&mut self) {
         debug_assert!(self.open.batch.is_empty());
         let head = changes_head(self.queue_id.shard());
         self.open.batch.in_keyspace(CHANGES.number).remove(head);
     }
 
-    /// Proposes a batch with only these notes and the head of the change stream, after the open batch.
+    /// Proposes the open batch, followed by a batch that contains only `notes` and the head of the
+    /// change stream.
     pub fn propose_head(&mut self, notes: Vec<Note>) -> BatchId {
         let mut batch = WriteBatch::new();
         batch.in_keyspace(CHANGES.number).remove(changes_head(self.queue_id.shard()));
         self.propose_noted(batch, notes)
     }
 
-    /// The end of the open batch.
+    /// Creates a savepoint at the end of the open batch, and protects the earlier operations from
+    /// being replaced.
     pub fn savepoint(&mut self) -> Savepoint {
         let savepoint = self.position();
         self.open.fixed = savepoint.operations;
         savepoint
     }
 
-    /// Ends the newest savepoint. Later changes may replace earlier ones again.
+    /// Releases the newest savepoint, so that later changes may again replace the operations before
+    /// it.
     pub fn release(&mut self, savepoint: Savepoint) {
         self.open.fixed = self.open.fixed.min(savepoint.fixed);
     }
 
-    /// Called before the first write of a request. Unlike after a [`savepoint`](State::savepoint), its changes
-    /// of elements may replace earlier ones.
+    /// Marks the start of a request, before its first write. Unlike a
+    /// [`savepoint`](State::savepoint), this still lets the request replace earlier changes to
+    /// elements.
     #[inline]
     pub fn begin_request(&mut self) -> RequestStart {
         self.open.before_request = self.open.batch.len();
@@ -227,7 +234,8 @@ impl State {
         RequestStart { batch: self.open_batch(), savepoint: self.position() }
     }
 
-    /// Takes back the effects of the last request. The queue must have stayed locked since its start.
+    /// Rolls back the effects of the last request. The queue must have stayed locked since the
+    /// request started.
     pub fn undo_request(&mut self, start: RequestStart) {
         assert_eq!(self.open_batch(), start.batch, "all effects of a request are in one batch");
         self.roll_back(start.savepoint);
@@ -245,8 +253,8 @@ impl State {
         }
     }
 
-    /// Takes back the effects of the current command that follow `savepoint`. The batch must still
-    /// be open, and the effects must not have replaced earlier ones.
+    /// Rolls back the current command's effects to `savepoint`. The batch must still be open, and
+    /// the effects must not have replaced earlier ones.
     pub fn roll_back(&mut self, savepoint: Savepoint) {
         self.open.batch.truncate(savepoint.operations);
         self.open.fixed = self.open.fixed.min(savepoint.operations);
@@ -257,7 +265,7 @@ impl State {
         self.elements.forget();
     }
 
-    /// Takes the open batch out with its notes, instead of proposing it.
+    /// Removes and returns the open batch and its notes, without proposing it.
     pub fn take_open(&mut self) -> (WriteBatch, Vec<Note>) {
         self.open.overlay.clear();
         (self.open.fixed, self.open.before_request, self.open.described) = (0, 0, 0);

@@ -1,4 +1,4 @@
-//! The results of a queue's batches. Workers check them before they send replies.
+//! Tracks the results of a queue's batches, which workers check before sending replies.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::RwLock;
 use tokio::sync::Notify;
 
-/// Number of later batches after which a failure is forgotten. A worker checks each batch within
-/// its next round, which never takes that long.
+/// Number of subsequent batches after which a failure is forgotten. Workers check each batch in
+/// their next event loop iteration, long before that.
 const REMEMBERED: u64 = 1 << 24;
 
-/// The number of a batch, from 1, in the order of its queue.
+/// The sequence number of a batch within its queue, starting at 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BatchNumber(pub u64);
 
@@ -23,45 +23,45 @@ impl BatchNumber {
     }
 }
 
-/// Why a write was not acknowledged.
+/// The reason why a write was not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
-    /// There is no space. Nothing was written; retry when there is some.
+    /// The disk is full. Nothing was written, and the write can be retried once there is space.
     #[error(
         "MISCONF The disk is full: nothing was written. Delete keys, or free space on the disk; reads \
          and deletes go on, and writes resume by themselves. If this was a very large delete, split it \
          into smaller ones"
     )]
     DiskFull,
-    /// The request is invalid. Nothing was written; change the request.
+    /// The request is invalid and must be changed before it is retried. Nothing was written.
     #[error("ERR {0}")]
     Refused(String),
-    /// The operating system refused an operation on a file. Nothing was written; repair what the
-    /// text names.
+    /// A file operation failed. Nothing was written, and the message says what needs to be
+    /// repaired.
     #[error("IOERR {0}")]
     Io(String),
-    /// A sync failed. The write may or may not be there after a restart.
+    /// A sync failed, so the write may or may not survive a restart.
     #[error("UNKNOWN Outcome unknown: {0}; the write may or may not be found after a restart")]
     Unknown(String),
-    /// An earlier failure has fenced the log. Nothing was written; repair the disk and restart the
-    /// server.
+    /// An earlier failure has fenced the log, so nothing was written. Repair the disk and restart
+    /// the server.
     #[error(
         "READONLY The store takes no writes since an earlier failure ({0}); repair the disk and \
          restart the server"
     )]
     Fenced(String),
-    /// This node lost the leadership of the shard before the write was logged. Nothing was written;
-    /// ask the new leader.
+    /// This node lost leadership of the shard before the write was logged. Nothing was written, so
+    /// retry on the new leader.
     #[error("TRYAGAIN Leadership changed; nothing was written")]
     NotLed,
-    /// For example, the leadership changed before a majority had the write. Read before writing
-    /// again.
+    /// The write may or may not commit, for example because leadership changed before it reached a
+    /// quorum. Read the data before retrying.
     #[error("UNKNOWN Outcome unknown: {0}; read before doing it again")]
     Undecided(String),
 }
 
 impl BatchError {
-    /// The error for all later writes, which this failure prevents.
+    /// Converts this failure into the error reported to later writes, which it prevents.
     pub fn as_earlier(self) -> BatchError {
         match self {
             BatchError::Unknown(cause) => BatchError::Fenced(cause),
@@ -84,7 +84,7 @@ impl From<aryavarth::Error> for BatchError {
     }
 }
 
-/// Which batches have completed, and which of them have failed.
+/// Records which of a queue's batches have completed, and which of those failed.
 #[derive(Debug, Default)]
 pub struct Outcomes {
     completed: AtomicU64,
@@ -94,13 +94,13 @@ pub struct Outcomes {
 }
 
 impl Outcomes {
-    /// The last completed batch. All earlier ones have completed, too.
+    /// Returns the number of the last completed batch. All earlier batches have completed too.
     #[inline]
     pub fn completed(&self) -> BatchNumber {
         BatchNumber(self.completed.load(Ordering::Acquire))
     }
 
-    /// Completes all batches up to `number`.
+    /// Marks all batches up to `number` as completed and wakes their waiters.
     pub fn complete(&self, number: BatchNumber) {
         self.completed.fetch_max(number.0, Ordering::AcqRel);
         self.progress.notify_waiters();
@@ -109,7 +109,7 @@ impl Outcomes {
     /// Waits until a batch has completed.
     pub async fn wait_for(&self, number: BatchNumber) {
         loop {
-            // Created before the check, so that no completion is missed.
+            // Register for notification before checking, so that no completion is missed.
             let progress = self.progress.notified();
             if self.completed() >= number {
                 return;
@@ -118,8 +118,8 @@ impl Outcomes {
         }
     }
 
-    /// Records a failure, except for batches that have one already. The batches complete
-    /// afterwards.
+    /// Records `error` for each batch in `numbers` that has not already failed. Call this before
+    /// completing the batches.
     pub fn fail(&self, numbers: RangeInclusive<BatchNumber>, error: &BatchError) {
         let mut failures = self.failures.write();
         let (first, last) = numbers.into_inner();
@@ -131,7 +131,7 @@ impl Outcomes {
         self.any_failed.store(true, Ordering::Release);
     }
 
-    /// Why `number`, a completed batch, has failed; `None` if it is committed.
+    /// Returns the error of the completed batch `number`, or `None` if it committed.
     #[inline]
     pub fn failure(&self, number: BatchNumber) -> Option<BatchError> {
         if !self.any_failed.load(Ordering::Acquire) {
@@ -166,7 +166,7 @@ mod tests {
         let outcomes = Outcomes::default();
         outcomes.complete(BatchNumber(4));
         assert_eq!(outcomes.failure(BatchNumber(4)), None);
-        // One was refused before the others failed together.
+        // Batch 6 was rejected before the batches around it failed, and must keep its own error.
         outcomes.fail(BatchNumber(6)..=BatchNumber(6), &BatchError::DiskFull);
         let lost = BatchError::Unknown("the sync failed".to_owned());
         outcomes.fail(BatchNumber(5)..=BatchNumber(7), &lost);

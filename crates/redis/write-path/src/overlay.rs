@@ -1,20 +1,20 @@
-//! Finds the newest operation on a key in an uncommitted batch.
+//! A hash index that finds the newest operation on a key in an uncommitted batch.
 //!
-//! The first lookup builds the index, so plain `SET`s never pay for it.
+//! The index is built lazily by lookups, so plain `SET`s never pay for it.
 //!
 //! # Invariants
-//! - The operations before `indexed` are in `slots`, each key with its newest one.
-//! - `slots` is empty or a power of two, at most half full.
+//! - For the operations before `indexed`, `slots` maps each key to its newest operation.
+//! - `slots` is either empty, or has a power-of-two length and is at most half full.
 
 use aryavarth::{KeyspaceNumber, Operation, WriteBatch};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Number of operations that are compared one by one rather than indexed.
+/// Maximum number of unindexed operations that a lookup scans linearly.
 const FEW: usize = 4;
-/// Slots kept between batches.
+/// Maximum number of hash slots retained for the next batch.
 const SLOTS_KEPT: usize = 1 << 13;
 
-/// A table from keys to operations of one batch.
+/// A hash table that maps keys to their newest operation in one batch.
 #[derive(Debug, Default)]
 pub struct Overlay {
     slots: Vec<u32>,
@@ -22,12 +22,13 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    /// Whether it has allocated no memory.
+    /// Returns whether the table has not allocated any memory.
     pub fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }
 
-    /// Called for the next batch, and after this one has lost operations.
+    /// Resets the index, either for a new batch or after operations were removed from the current
+    /// one.
     pub fn clear(&mut self) {
         if self.indexed > 0 {
             self.slots.fill(0);
@@ -38,7 +39,7 @@ impl Overlay {
         }
     }
 
-    /// The newest operation of `batch` on `key`.
+    /// Returns the index of the newest operation on `key` in `batch`.
     pub fn find(
         &mut self,
         batch: &WriteBatch,
@@ -74,8 +75,8 @@ impl Overlay {
         self.indexed = batch.len();
     }
 
-    /// The slot of `key`, or the vacant one where it belongs. The same key of several keyspaces has
-    /// the same hash, which only costs a few more steps.
+    /// Returns the slot that holds `key`, or the vacant slot where it belongs. The keyspace is not
+    /// hashed, so equal keys in different keyspaces only cost a few extra probes.
     fn slot(&self, batch: &WriteBatch, keyspace: KeyspaceNumber, key: &[u8]) -> usize {
         let mask = self.slots.len() - 1;
         let mut slot = xxh3_64(key) as usize & mask;
@@ -89,7 +90,7 @@ impl Overlay {
     }
 }
 
-/// Whether operation `number` is on this key.
+/// Returns whether the operation at index `number` targets `key` in `keyspace`.
 #[inline]
 fn is_on(batch: &WriteBatch, number: usize, keyspace: KeyspaceNumber, key: &[u8]) -> bool {
     let operation = batch.operation(number);

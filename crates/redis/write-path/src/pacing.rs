@@ -1,7 +1,8 @@
-//! Slows a queue down to what a majority of its replicas can apply.
+//! Backpressure, which slows a queue to the rate that a quorum of its replicas can apply.
 //!
-//! After a batch has completed, the open one waits, and takes a limited number of commands meanwhile.
-//! Further commands wait outside of the queue until a batch completes, and so do all that come later.
+//! After a batch completes, the open batch is held back and accepts only a limited number of
+//! commands. Further commands wait outside the queue until a batch completes, and newer commands
+//! cannot overtake them.
 
 use std::time::Duration;
 
@@ -10,17 +11,18 @@ use aryavarth_topology::Backpressure;
 
 use super::{CompletedBatches, State};
 
-/// Maximum wait of the open batch: a handover waits for it. In a longer pause, no command is accepted.
+/// Maximum time for which the open batch is held back, because a leadership transfer has to wait
+/// for it. During a longer pause, no commands are accepted.
 const MAX_HOLD: Duration = Duration::from_secs(2);
 
-/// The limits that the last completed batch has left.
+/// The backpressure limits computed when the last batch completed.
 #[derive(Default)]
 pub(crate) struct Pacing {
-    /// In effects and in bytes.
+    /// Maximum size of the open batch, as a number of effects and a number of bytes.
     max_batch: Option<(usize, u64)>,
-    /// By the monotonic clock.
+    /// Monotonic timestamp at which the current pause ends.
     paused_until: Option<Duration>,
-    /// Whether a command waits for the next completed batch.
+    /// Whether a throttled command is waiting for the next batch to complete.
     has_waiting: bool,
 }
 
@@ -32,31 +34,33 @@ impl Pacing {
 }
 
 impl State {
-    /// Updates the limits after batches have completed. Returns until when the open batch must wait.
+    /// Recomputes the limits after batches have completed, and returns the time until which the
+    /// open batch must wait.
     pub(super) fn pace(&mut self, completed: &CompletedBatches) -> Option<Duration> {
         let backpressure = self.log.backpressure();
         let start = self.pacing.paused_until.unwrap_or_default().max(completed.proposed_at);
         let pausing = backpressure.filter(|it| it.needs_pauses());
         let paused_until = pausing.map(|it| {
             let until = start + it.pause_after(completed.operations, completed.bytes);
-            // An earlier estimate may have been far too high.
+            // Cap the pause, because an earlier estimate may have been far too high.
             until.min(clock::monotonic() + it.max_pause())
         });
         self.pacing = Pacing { paused_until, ..Pacing::new(backpressure) };
         Some(paused_until?.min(clock::monotonic() + MAX_HOLD))
     }
 
-    /// Whether batches go one at a time.
+    /// Returns whether backpressure limits the queue to one batch in flight.
     pub(super) fn is_paced(&self) -> bool {
         self.pacing.paused_until.is_some()
     }
 
-    /// Whether the next command must wait because of backpressure.
+    /// Returns whether the next command must wait because of backpressure.
     #[inline]
     pub(super) fn throttles(&mut self) -> bool {
         let Some((effects, bytes)) = self.pacing.max_batch else { return false };
         let batch = &self.open.batch;
-        // A proposal makes room, but wakes no command. Later ones would take that room each time.
+        // Keep throttling while a command is waiting. Proposing a batch frees capacity without
+        // waking that command, so newer commands would otherwise starve it.
         self.pacing.has_waiting = (self.pacing.has_waiting && !self.in_flight.is_empty())
             || batch.len() >= effects
             || (!batch.is_empty() && batch.bytes() >= bytes)
@@ -64,18 +68,19 @@ impl State {
         self.pacing.has_waiting
     }
 
-    /// Maximum number of effects that background work adds to a batch. It leaves room for commands.
+    /// Returns the maximum number of effects that background work may add to a batch, leaving room
+    /// for client commands.
     pub fn max_background_effects(&self) -> usize {
         self.pacing.max_batch.map_or(usize::MAX, |(effects, _)| effects.div_ceil(2))
     }
 
-    /// Whether work that proposes many batches of its own must wait before the next one.
+    /// Returns whether bulk work that proposes its own batches must wait before proposing the next.
     pub fn is_paused(&self) -> bool {
         self.pauses_beyond(Duration::ZERO)
     }
 
     fn pauses_beyond(&self, span: Duration) -> bool {
-        // The followers may have been faster than their estimate.
+        // Recheck the backpressure, because the followers may have caught up sooner than estimated.
         self.pacing.paused_until.is_some_and(|until| until > clock::monotonic() + span)
             && self.log.backpressure().is_some_and(Backpressure::needs_pauses)
     }

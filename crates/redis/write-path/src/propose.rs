@@ -1,4 +1,4 @@
-//! Proposes the open batch to the log, or waits for more writes.
+//! Decides when to propose the open batch to the log and when to wait for more writes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,21 +14,22 @@ use super::{
     Proposed, State, Trouble,
 };
 
-/// Maximum number of effects in a batch while more commands are waiting.
+/// Number of effects at which the open batch is proposed, even if more commands are waiting.
 const MAX_GATHERED: usize = 8192;
-/// Maximum bytes of effects in such a batch.
+/// Size in bytes at which the open batch is proposed, even if more commands are waiting.
 const MAX_GATHERED_BYTES: u64 = 2 << 20;
-/// A description is in its note, in a record of the change stream, and in the batch.
+/// Number of copies of each change description: in its note, in a change stream record, and in the
+/// batch.
 const DESCRIPTION_COPIES: u64 = 3;
-/// Bytes in flight above which a queue accepts no writes for the moment: effects stay in memory
-/// until their batch completes.
+/// Number of bytes in flight at which a queue temporarily stops accepting writes, because effects
+/// stay in memory until their batch completes.
 const MAX_IN_FLIGHT: u64 = 256 << 20;
-/// How long each command gets its own batch after one was refused: only one command may have caused
-/// that.
+/// How long each command gets its own batch after a batch was rejected, because a single command
+/// may have been the cause.
 const SINGLE_COMMAND_PERIOD: Duration = Duration::from_secs(1);
 
 impl State {
-    /// Whether the open batch must be proposed before more is added.
+    /// Returns whether the open batch must be proposed before more is added to it.
     #[inline(always)]
     pub fn has_much_gathered(&self) -> bool {
         let (operations, bytes) = self.gathered();
@@ -43,7 +44,8 @@ impl State {
             || self.single_until > Duration::ZERO && clock::monotonic() < self.single_until
     }
 
-    /// Whether too much is in flight to accept writes. `share` returns the bytes for this queue.
+    /// Returns whether too much is in flight to accept more writes. `share` returns this queue's
+    /// memory allowance in bytes.
     #[inline]
     pub fn is_full(&mut self, share: impl FnOnce() -> usize) -> bool {
         self.throttles()
@@ -52,22 +54,23 @@ impl State {
                 && self.bytes_in_flight >= MAX_IN_FLIGHT.min(share() as u64))
     }
 
-    /// Proposes the open batch, unless it is worth waiting for more writes. Then the next completed
-    /// batch triggers it, or the deadline that
-    /// [`WriteQueue::completed`](super::WriteQueue::completed) has returned.
+    /// Proposes the open batch unless it is worth waiting for more writes. A deferred batch is
+    /// proposed when the next batch completes, or at the deadline returned by
+    /// [`WriteQueue::completed`](super::WriteQueue::completed).
     pub fn flush(&mut self) {
         if !self.open.batch.is_empty() && self.is_due() {
             self.propose_open();
         }
     }
 
-    /// Whether to propose the open batch now.
+    /// Returns whether the open batch should be proposed now.
     fn is_due(&self) -> bool {
         let Some(window) = self.log.window() else { return true };
         let gathered = self.open.batch.len();
         match self.in_flight.back() {
             Some(_) if self.is_paced() => false,
-            // A small batch waits for the one before it, and grows meanwhile.
+            // A batch that is smaller than the previous one waits for it, and keeps collecting
+            // writes.
             Some(last) => self.in_flight.len() < window && gathered >= last.operations,
             None => {
                 let Gathering { expected, until } = self.gathering;
@@ -76,7 +79,7 @@ impl State {
         }
     }
 
-    /// Called after batches have completed. Proposes the open batch, or returns the deadline until
+    /// After batches have completed, either proposes the open batch or returns the deadline until
     /// which it waits for more writes.
     pub(super) fn gather(&mut self, completed: &CompletedBatches) -> Option<Duration> {
         self.log.window()?;
@@ -91,39 +94,40 @@ impl State {
             self.gathering = Gathering { expected, until: now + timeout };
             return Some(self.gathering.until);
         }
-        // An earlier deadline is void, and is not checked any more.
+        // Clear any earlier deadline, because nothing will check it any more.
         self.gathering = Gathering::default();
         self.flush();
         None
     }
 
-    /// Proposes the open batch. Call it between commands, without a reader of the store: on a full
-    /// disk this frees space first, which waits for readers.
+    /// Proposes the open batch. Call this between commands and without holding a store reader,
+    /// because on a full disk it first frees space, which waits for all readers.
     pub fn propose_gathered(&mut self) {
         self.propose_open();
     }
 
-    /// Proposes the open batch at once, to make room for a large command. Call it without a reader
-    /// of the store, as [`propose_gathered`](State::propose_gathered).
+    /// Proposes the open batch immediately to make room for a large command. As with
+    /// [`propose_gathered`](State::propose_gathered), the caller must not hold a store reader.
     ///
     /// # Errors
-    /// The reason if the log refuses the batch. Its effects are then discarded.
+    /// Fails if the log rejects the batch, whose effects are then discarded.
     pub fn make_room(&mut self) -> Result<(), BatchError> {
         if self.open.batch.is_empty() {
             return Ok(());
         }
         let number = self.open.number;
         self.propose_open();
-        // A batch in flight cannot fail while the queue is locked.
+        // This only sees an immediate rejection, because a batch in flight cannot fail while the
+        // queue is locked.
         self.outcomes.failure(number).map_or(Ok(()), Err)
     }
 
-    /// Proposes a batch that was created outside of this queue and is not empty, after the open batch.
+    /// Proposes the open batch, followed by a non-empty `batch` that was built outside this queue.
     pub fn propose(&mut self, batch: WriteBatch) -> BatchId {
         self.propose_noted(batch, Vec::new())
     }
 
-    /// As [`propose`](State::propose), with the notifications to send once the batch is committed.
+    /// Like [`propose`](State::propose), with notifications to send once the batch commits.
     pub fn propose_noted(&mut self, batch: WriteBatch, notes: Vec<Note>) -> BatchId {
         if !self.open.batch.is_empty() {
             self.propose_open();
@@ -166,14 +170,14 @@ impl State {
             if batch.len() > operations
                 && batch.operation(batch.len() - 1).keyspace != CHANGES.number
             {
-                // The last effect has moved.
+                // The recorder moved the last effect, so the indexes into the batch are stale.
                 overlay.clear();
                 self.elements.drop_order();
             }
         }
         let has_records = batch.len() > operations;
         self.observed.stamper.get().iter().for_each(|stamper| stamper.stamp(&mut batch));
-        // The records of the change stream are live data, which must stay out of the reserve.
+        // Change stream records are live data, so they must not use the disk reserve.
         batch.set_claim(if has_records { Claim::Growth } else { claim });
         let chain = self.chain;
         let wrap = |batch| Arc::new(Proposed { number, batch: Arc::new(batch), chain, fullness });
@@ -227,20 +231,22 @@ impl State {
     }
 }
 
-/// The newest effect in flight on the head of the change stream. At most one value and a stamp
-/// follow a head in its batch.
+/// Returns the newest in-flight effect on the head of the change stream. Only the last three
+/// operations of a batch are searched, because at most one value and a stamp follow the head.
 fn head_in_flight(in_flight: &VecDeque<InFlight>, shard: ShardId) -> Option<Effect<'_>> {
     in_flight.iter().rev().find_map(|flying| {
         let batch = &flying.proposed.batch;
         let mut last = (0..batch.len()).rev().take(3).map(|number| batch.operation(number));
-        // The keyspace also has other keys, such as the history of backups.
+        // Compare the key too, because this keyspace contains other keys, such as the backup
+        // history.
         last.find(|it| it.keyspace == CHANGES.number && it.key == changes_head(shard))
             .map(|it| it.effect)
     })
 }
 
-/// Returns the first `operations` of a batch, followed by the removal of the change stream's head, if
-/// their `claim` lets a full disk accept them. That interrupts the change stream.
+/// Strips the change stream records from a batch so that a full disk can accept it, or returns
+/// `None` if `claim` would not allow that. The result keeps the first `operations` effects and
+/// removes the stream's head, which interrupts the change stream.
 fn without_records(
     batch: &WriteBatch,
     operations: usize,
@@ -248,7 +254,7 @@ fn without_records(
     claim: Claim,
 ) -> Option<WriteBatch> {
     let has_keys = batch.operations().take(operations).any(|it| it.keyspace != CHANGES.number);
-    // The recorder moves a very long value behind its records.
+    // The batch cannot be truncated if the recorder has moved a very long value after its records.
     let is_in_order = batch.operation(batch.len() - 1).keyspace == CHANGES.number;
     (claim > Claim::Growth && has_keys && is_in_order).then(|| {
         let mut own = batch.clone();

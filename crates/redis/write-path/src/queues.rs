@@ -1,4 +1,4 @@
-//! One write queue for each shard, each with its own log, order and results.
+//! The set of write queues, one per shard, each with its own log, ordering and results.
 //!
 //! ```text
 //!           Routing             WriteQueues
@@ -10,16 +10,18 @@
 //!                              each waits for its own batch, and for the replies before it
 //! ```
 //!
-//! A single server has one queue. In a cluster, shards do not wait for each other's majorities, and
-//! workers that write to different shards do not contend for one lock.
+//! A standalone server has one queue. In a cluster, separate queues mean that shards do not wait
+//! for each other's quorums, and that workers writing to different shards do not contend for a
+//! lock.
 //!
 //! # Invariants
-//! - A key belongs to one queue until its shard is split. All keys of a command or a transaction
-//!   belong to the same queue, so that their writes are in one batch.
+//! - A key belongs to one queue until its shard is split. All keys of a command or transaction
+//!   belong to the same queue, so that their writes go into one batch.
 //! - Batch numbers of different queues are unrelated.
-//! - A thread locks one queue at a time, so there are no deadlocks. [`QueueGuard`] ensures this.
-//! - A command on all keys locks one queue after the other, in ascending order. Only the holder
-//!   of a [write lock](aryavarth_keyspace::write_lock) sees all of them at the same moment.
+//! - A thread locks only one queue at a time, which rules out deadlocks. [`QueueGuard`] enforces
+//!   this.
+//! - A command on all keys locks the queues one after another, in ascending order. Only the holder
+//!   of a [write lock](aryavarth_keyspace::write_lock) gets a consistent view of all of them.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -30,12 +32,12 @@ use parking_lot::MutexGuard;
 
 use super::{BatchNumber, Log, Observed, State, WriteQueue};
 
-/// The number of a write queue, from 0.
+/// The zero-based index of a write queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct QueueId(u16);
 
 impl QueueId {
-    /// The only queue of a single server.
+    /// The first queue, which is the only one on a standalone server.
     pub const FIRST: QueueId = QueueId(0);
 
     #[inline]
@@ -54,7 +56,7 @@ impl QueueId {
     }
 }
 
-/// A batch of a write queue.
+/// Identifies a batch by its queue and its sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchId {
     pub queue_id: QueueId,
@@ -64,7 +66,7 @@ pub struct BatchId {
 const _: () = assert!(size_of::<BatchId>() <= 16, "it is copied on every write");
 
 impl BatchId {
-    /// The later of two batches of the same queue. Once it has completed, both have.
+    /// Returns the later of two batches from the same queue. Once it has completed, both have.
     #[inline]
     pub fn later(self, other: BatchId) -> BatchId {
         debug_assert_eq!(self.queue_id, other.queue_id, "a command is in one queue");
@@ -72,7 +74,7 @@ impl BatchId {
     }
 }
 
-/// Queues in ascending order.
+/// An iterator over queue ids in ascending order.
 #[derive(Clone, Debug)]
 pub struct QueueIds(std::ops::Range<u16>);
 
@@ -97,7 +99,7 @@ impl DoubleEndedIterator for QueueIds {
     }
 }
 
-/// How to find the queue of a key.
+/// Determines which write queue a key belongs to.
 #[derive(Clone, Debug)]
 pub enum Routing {
     /// There is only one queue.
@@ -107,7 +109,7 @@ pub enum Routing {
     Slots(Arc<Slots>),
     /// A replicated server uses only the queue of the first shard.
     FirstShard,
-    /// By the first byte of the key, for tests with several queues.
+    /// Routes by the first byte of the key, for tests that need several queues.
     #[cfg(any(test, feature = "simulation"))]
     FirstByte { count: u16 },
 }
@@ -122,7 +124,7 @@ impl Routing {
         }
     }
 
-    /// The maximum number of queues, now or later.
+    /// Returns the maximum number of queues that this routing can ever use.
     fn most(&self) -> u16 {
         match self {
             Routing::Slots(_) | Routing::FirstShard => ShardCount::MAX.get(),
@@ -130,8 +132,8 @@ impl Routing {
         }
     }
 
-    /// The queue of the key that `key` returns, or the first queue. Does not call `key` if there is
-    /// only one queue.
+    /// Returns the queue for the key produced by `key`, or the first queue if there is no key.
+    /// `key` is not called if there is only one queue.
     #[inline]
     fn queue_by<'k>(&self, key: impl FnOnce() -> Option<&'k [u8]>) -> QueueId {
         match self {
@@ -152,7 +154,7 @@ impl Routing {
     }
 }
 
-/// All write queues. A clone refers to the same queues.
+/// A shared handle to all write queues. Clones refer to the same queues.
 #[derive(Clone)]
 pub struct WriteQueues {
     routing: Routing,
@@ -161,10 +163,10 @@ pub struct WriteQueues {
 }
 
 impl WriteQueues {
-    /// Creates a queue for each log, as many as there may ever be.
+    /// Creates one queue per log. `logs` must cover every queue that `routing` can ever use.
     ///
     /// # Panics
-    /// If the number of logs is wrong.
+    /// Panics if the number of logs does not match.
     pub fn new(routing: Routing, logs: impl IntoIterator<Item = Arc<dyn Log>>) -> WriteQueues {
         let queue_ids = QueueIds(0..routing.most());
         let mut logs = logs.into_iter();
@@ -178,7 +180,7 @@ impl WriteQueues {
         WriteQueues { routing, all: all.into(), observed }
     }
 
-    /// The observers of committed writes.
+    /// Returns the observers of committed writes.
     pub fn observed(&self) -> &Arc<Observed> {
         &self.observed
     }
@@ -193,8 +195,8 @@ impl WriteQueues {
         self.routing.queue_by(|| Some(key))
     }
 
-    /// The queue of the key that `key` returns, or the first queue. Does not call `key` if there is
-    /// only one queue.
+    /// Returns the queue for the key produced by `key`, or the first queue if there is no key.
+    /// `key` is not called if there is only one queue.
     #[inline]
     pub fn queue_by<'k>(&self, key: impl FnOnce() -> Option<&'k [u8]>) -> QueueId {
         self.routing.queue_by(key)
@@ -204,7 +206,8 @@ impl WriteQueues {
         QueueIds(0..self.routing.count())
     }
 
-    /// The queues of the shards that exist now. Periodic work need not visit the others.
+    /// Returns the queues of the shards that currently exist, so that periodic work can skip the
+    /// rest.
     pub fn in_use(&self) -> Vec<QueueId> {
         match &self.routing {
             Routing::Slots(slots) => {
@@ -219,7 +222,7 @@ impl WriteQueues {
         self.all.len() > 1 && !matches!(self.routing, Routing::FirstShard)
     }
 
-    /// Whether a batch was committed or has failed.
+    /// Returns whether a batch has either committed or failed.
     pub fn is_complete(&self, batch: BatchId) -> bool {
         self.of(batch.queue_id).outcomes().completed() >= batch.number
     }
@@ -233,7 +236,7 @@ impl WriteQueues {
         self.of(batch.queue_id).outcomes().wait_for(batch.number).await;
     }
 
-    /// Blocks the thread until `is_done`, which is called with the queue locked.
+    /// Blocks the thread until `is_done`, which is called with the queue locked, returns `true`.
     pub fn block_until(&self, queue_id: QueueId, mut is_done: impl FnMut() -> bool) {
         drop(self.of(queue_id).lock_when(|_| is_done()));
     }
@@ -243,7 +246,8 @@ impl WriteQueues {
         self.queue_ids().for_each(|queue_id| self.of(queue_id).flush());
     }
 
-    /// Flushes the queues in `touched`, and empties that set. A long proposal flushes its queue itself.
+    /// Flushes the queues in `touched` and clears that set. Queues with a long proposal in progress
+    /// are skipped, because that proposal flushes them.
     #[inline]
     pub fn flush_touched(&self, touched: &TouchedQueues) {
         for word in set_bits(touched.used_words.take()) {
@@ -257,13 +261,13 @@ impl WriteQueues {
     }
 }
 
-/// The queues on whose batches the replies of a worker's round depend. These include all queues
-/// that the round wrote to.
+/// The set of queues that the replies of one worker iteration depend on, which includes every queue
+/// that it wrote to.
 #[derive(Debug, Default)]
 pub struct TouchedQueues {
-    /// A bit for each queue.
+    /// A bitset with one bit per queue.
     words: [Cell<u64>; ShardCount::MAX.get() as usize / TouchedQueues::BITS],
-    /// A bit for each word that is not 0.
+    /// A summary with one bit for each nonzero element of `words`.
     used_words: Cell<u64>,
 }
 
@@ -293,10 +297,10 @@ fn set_bits(mut bits: u64) -> impl Iterator<Item = usize> {
     })
 }
 
-/// Locks one queue at a time: locking another one releases the first.
+/// Holds the lock of at most one queue, releasing it before locking another.
 ///
-/// This makes deadlocks impossible. It is also why a transaction stays with its queue: others could
-/// write to a released queue before the transaction ends.
+/// This makes deadlocks impossible. It is also why a transaction must stay on one queue: other
+/// threads could write to a released queue before the transaction finished.
 pub struct QueueGuard<'p> {
     write_queues: &'p WriteQueues,
     locked: Option<MutexGuard<'p, State>>,
@@ -307,19 +311,19 @@ impl<'p> QueueGuard<'p> {
         QueueGuard { write_queues, locked: None }
     }
 
-    /// Holds a private copy of a queue, whose effects stay in its open batch.
+    /// Creates a guard that holds a private copy of a queue, whose effects stay in its open batch.
     pub fn holding(write_queues: &'p WriteQueues, private: &'p WriteQueue) -> QueueGuard<'p> {
         QueueGuard { write_queues, locked: Some(private.lock()) }
     }
 
-    /// Locks a queue until another one is asked for.
+    /// Locks the given queue, first releasing any other queue that this guard holds.
     #[inline]
     pub fn lock(&mut self, queue_id: QueueId) -> &mut State {
         self.lock_by(queue_id, WriteQueue::lock)
     }
 
-    /// As [`lock`](QueueGuard::lock), but interrupts `reader` while it waits. On a full disk, the
-    /// holder of the queue waits until all readers have left.
+    /// Like [`lock`](QueueGuard::lock), but suspends `reader` while waiting. Otherwise it could
+    /// deadlock, because on a full disk the queue's holder waits for all readers to finish.
     #[inline]
     pub fn lock_as_reader(&mut self, queue_id: QueueId, reader: &mut Reader<'_>) -> &mut State {
         self.lock_by(queue_id, |queue| {
@@ -334,13 +338,13 @@ impl<'p> QueueGuard<'p> {
         lock: impl FnOnce(&'p WriteQueue) -> MutexGuard<'p, State>,
     ) -> &mut State {
         if self.locked.as_ref().is_some_and(|state| state.queue_id() != queue_id) {
-            // Released before waiting for the other one.
+            // Release the current queue before waiting for the other, to avoid a deadlock.
             self.locked = None;
         }
         self.locked.get_or_insert_with(|| lock(self.write_queues.of(queue_id)))
     }
 
-    /// The locked queue, if any.
+    /// Returns the currently locked queue, if any.
     #[inline]
     pub fn locked(&mut self) -> Option<&mut State> {
         self.locked.as_deref_mut()

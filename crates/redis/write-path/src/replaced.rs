@@ -1,20 +1,23 @@
-//! The changes of earlier requests that the current request has replaced in the open batch. With them, it can be
-//! undone, although many requests share one operation for a block.
+//! An undo log for the operations of earlier requests that the current request has overwritten in
+//! the open batch. It lets one request be rolled back even though many requests share a single
+//! operation for a block.
 
 use aryavarth::WriteBatch;
 
-/// Capacity that is kept for the next request, in bytes.
+/// Maximum capacity retained for the next request, in bytes.
 const SPARE_CAPACITY: u64 = 64 << 10;
 
 #[derive(Default)]
 pub(super) struct ReplacedElements {
-    /// The number of each operation, in ascending order, and its number in `effects`.
+    /// Pairs of an operation's index in the open batch and the index of its saved copy in
+    /// `effects`, sorted by the former.
     operations: Vec<(usize, usize)>,
     effects: WriteBatch,
 }
 
 impl ReplacedElements {
-    /// Called before an operation is replaced.
+    /// Saves an operation's original effect before it is replaced, unless it has been saved
+    /// already.
     pub fn save(&mut self, batch: &WriteBatch, number: usize) {
         if let Err(at) = self.operations.binary_search_by_key(&number, |(number, _)| *number) {
             self.operations.insert(at, (number, self.effects.len()));
@@ -22,7 +25,7 @@ impl ReplacedElements {
         }
     }
 
-    /// Puts the operations back.
+    /// Restores all saved operations in `batch`.
     pub fn restore(&mut self, batch: &mut WriteBatch) {
         for (number, saved) in &self.operations {
             batch.replace(*number, self.effects.operation(*saved).effect);

@@ -1,16 +1,18 @@
-//! Commands that wait until one of their keys is written, such as `BLPOP`.
+//! Tracks blocked commands, such as `BLPOP`, that wait for one of their keys to be written.
+//!
+//! Each key has a wait list (a `Line`). A write marks the key, and its wait list is served once the
+//! writing command has finished:
 //!
 //! ```text
 //!  BLPOP a b ─▶ joins the lines of `a` and `b`
 //!  RPUSH b x ─▶ `b` is in `written` ─ the command has ended ─▶ the line of `b` is served
 //! ```
 //!
-//! Each queue has its own waiters, which its lock protects. So a command that finds nothing and
-//! then waits misses no write, and writes look for waiters only in a table that is nearly always
-//! empty.
+//! Each write queue has its own waiters, protected by its lock, so a command that finds no data and
+//! then blocks cannot miss a write. Writes only have to check a table that is almost always empty.
 //!
-//! A line is sorted by what its commands [await](Awaited), so that a write runs only commands that
-//! it can serve:
+//! A wait list is grouped by what its commands [are waiting for](Awaited), so that a write reruns
+//! only the commands that it can satisfy:
 //!
 //! ```text
 //!  line of `s`:   Entries       XREAD 1, XREAD 5
@@ -27,30 +29,31 @@ use aryavarth::{KeyspaceNumber, UnixMillis};
 use aryavarth_resp::OwnedRequest;
 use aryavarth_types::types::ValueType;
 
-/// Memory of a key that a command waits for, in addition to its bytes: its line, with an entry for
-/// the command.
+/// Memory overhead in bytes of each key that a command blocks on, covering the wait list and the
+/// command's entry in it.
 const KEY_OVERHEAD: usize = 320;
 
-/// The place of a command in the order in which the commands of a queue began to wait.
+/// A sequence number that orders a queue's commands by when they blocked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Arrival(u64);
 
-/// What a waiting command needs from one of its keys.
+/// What a blocked command needs from one of its keys.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Awaited {
     List,
     SortedSet,
-    /// A stream, as `XREAD` does.
+    /// New entries in a stream, as with `XREAD`.
     Entries,
     /// A new entry for this consumer group. If the stream or the group is removed, the command
     /// fails.
     Group(Box<[u8]>),
-    /// The same, or a pending entry of the group, of any age. Must be the last variant.
+    /// Either a new entry for this consumer group or a pending entry of any age. This must remain
+    /// the last variant.
     Pending(Box<[u8]>),
 }
 
 impl Awaited {
-    /// Whether a command may have to run if its key has a value of type `found`.
+    /// Returns whether the command may need to be rerun when its key holds a value of type `found`.
     fn is_met_by(&self, found: Option<ValueType>) -> bool {
         match self {
             Awaited::List => found == Some(ValueType::List),
@@ -60,39 +63,40 @@ impl Awaited {
         }
     }
 
-    /// Whether the command reads from a consumer group. If one such command finds nothing, the
-    /// others of the group find nothing either.
+    /// Returns whether the command reads from a consumer group. If one such command finds nothing,
+    /// neither will the others in its group.
     pub fn is_of_group(&self) -> bool {
         matches!(self, Awaited::Group(_) | Awaited::Pending(_))
     }
 }
 
-/// What a write may offer to waiting commands.
+/// How a write changed a key, which determines the blocked commands that it wakes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     Any,
-    /// The stream has no new entries and still has its groups. Entries may have become pending.
+    /// The stream gained no entries and lost no groups, but entries may have become pending.
     Pending,
 }
 
-/// A command that waits, with all it needs to run on another thread.
+/// A blocked command, with everything needed to rerun it on another thread.
 pub struct Waiter {
     pub arrival: Arrival,
-    /// What the server keeps of the session. The queue does not look into it.
+    /// The server's session state, which is opaque to the queue.
     pub session: Box<dyn Any + Send + Sync>,
     pub request: OwnedRequest,
-    /// The request as the client has sent it, if that is another one.
+    /// The request as the client sent it, if it differs from `request`.
     pub sent: Option<OwnedRequest>,
     pub keys: Vec<Box<[u8]>>,
     pub awaited: Awaited,
-    /// The end of the wait, by the monotonic clock.
+    /// Monotonic timestamp at which the wait times out.
     pub until: Option<Duration>,
-    /// Whether the command runs again at that time, instead of ending without a result.
+    /// Whether the command is rerun at the `until` deadline, instead of timing out without a
+    /// result.
     pub runs_again: bool,
 }
 
 impl Waiter {
-    /// Bytes of memory that it takes, here and in the lines of its keys.
+    /// Returns the memory used by this waiter in bytes, including its entries in the wait lists.
     pub fn memory(&self) -> usize {
         let keys = self.keys.iter().map(|key| 2 * key.len() + KEY_OVERHEAD);
         let requests = [&self.request].into_iter().chain(&self.sent).map(OwnedRequest::memory);
@@ -101,12 +105,12 @@ impl Waiter {
     }
 }
 
-/// A key that was written while commands wait for it.
+/// A key that was written while commands were blocked on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WrittenKey {
     pub keyspace: KeyspaceNumber,
     pub key: Box<[u8]>,
-    /// The last command that has run, if the line was served in part.
+    /// The last command that was rerun, if the key's wait list has been partially served.
     last: Option<(Awaited, Arrival)>,
 }
 
@@ -115,7 +119,7 @@ impl WrittenKey {
         WrittenKey { keyspace, key: key.into(), last: None }
     }
 
-    /// Skips the commands that await the same as the last one.
+    /// Skips the remaining commands that wait for the same condition as the last one served.
     pub fn skip_alike(&mut self) {
         if let Some((_, last)) = &mut self.last {
             *last = Arrival(u64::MAX);
@@ -123,13 +127,13 @@ impl WrittenKey {
     }
 }
 
-/// The commands that wait for a key. Never empty.
+/// The wait list of commands blocked on one key. It is never empty.
 #[derive(Default)]
 struct Line {
-    /// Has no empty tables.
+    /// The blocked commands, grouped by condition and ordered by arrival. Empty groups are removed.
     waiters: BTreeMap<Awaited, BTreeMap<Arrival, Arc<Waiter>>>,
     is_written: bool,
-    /// When the stream expires, if a consumer group is awaited.
+    /// The stream's expiry time, tracked only while a consumer group is blocked on it.
     expires_at: Option<UnixMillis>,
 }
 
@@ -146,22 +150,23 @@ impl Line {
 #[derive(Default)]
 pub struct Waiters {
     arrivals: u64,
-    /// Has no empty tables. The keys are in order, as simulations must be deterministic.
+    /// The wait lists by keyspace and key, without empty maps. Ordered maps keep simulations
+    /// deterministic.
     by_keyspace: BTreeMap<KeyspaceNumber, BTreeMap<Box<[u8]>, Line>>,
-    /// The number of lines in which a consumer group waits.
+    /// Number of keys on which a consumer group is blocked.
     group_keys: usize,
-    /// Keys whose lines were not served since, in the order of the writes.
+    /// Written keys whose wait lists have not been served yet, in write order.
     written: VecDeque<WrittenKey>,
-    /// Keys in whose lines a command was skipped because of a write lock.
+    /// Keys for which a blocked command was skipped because of a write lock.
     postponed: BTreeSet<(KeyspaceNumber, Box<[u8]>)>,
-    /// The lines whose stream expires.
+    /// The expiry times of streams on which a consumer group is blocked.
     deadlines: BTreeSet<(UnixMillis, KeyspaceNumber, Box<[u8]>)>,
-    /// Whether serving was interrupted, and a worker will continue.
+    /// Whether serving the wait lists was interrupted and will be resumed by a worker.
     is_interrupted: bool,
 }
 
 impl Waiters {
-    /// The place of a command that begins to wait now.
+    /// Returns the sequence number for a command that is about to block.
     pub fn arrive(&mut self) -> Arrival {
         self.arrivals += 1;
         Arrival(self.arrivals)
@@ -173,12 +178,12 @@ impl Waiters {
             let line = by_key.entry(key.clone()).or_default();
             self.group_keys += usize::from(waiter.awaited.is_of_group() && !line.awaits_group());
             let alike = line.waiters.entry(waiter.awaited.clone()).or_default();
-            // A key may be named twice.
+            // Inserting is idempotent, because a command may name the same key twice.
             alike.insert(waiter.arrival, Arc::clone(waiter));
         }
     }
 
-    /// Removes a command from all its lines. Has no effect if it is in none.
+    /// Removes a command from all its wait lists. Does nothing if it is not in any.
     pub fn remove(&mut self, waiter: &Waiter) {
         let deadlines = &mut self.deadlines;
         let group_keys = &mut self.group_keys;
@@ -207,13 +212,13 @@ impl Waiters {
         });
     }
 
-    /// Number of keys that commands wait for.
+    /// Returns the number of keys that commands are blocked on.
     pub fn key_count(&self) -> usize {
         self.by_keyspace.values().map(BTreeMap::len).sum()
     }
 
-    /// Returns the number of keys whose removal would end the wait of a command. These are the
-    /// streams on which a consumer group waits.
+    /// Returns the number of keys whose removal would unblock a command, namely the streams on
+    /// which a consumer group is blocked.
     pub fn group_key_count(&self) -> usize {
         self.group_keys
     }
@@ -232,7 +237,7 @@ impl Waiters {
         }
     }
 
-    /// Any key may have another value now.
+    /// Marks every key that has blocked commands as written, for when any value may have changed.
     pub fn touched_all(&mut self) {
         for (keyspace, by_key) in &mut self.by_keyspace {
             for (key, line) in by_key {
@@ -243,19 +248,20 @@ impl Waiters {
         }
     }
 
-    /// Called when a command in the line of a key is skipped, because it needs a locked key.
+    /// Records that a command blocked on this key was skipped because it needs a locked key.
     pub fn postpone(&mut self, written: &WrittenKey) {
         self.postponed.insert((written.keyspace, written.key.clone()));
     }
 
-    /// Called when a write lock is released: the skipped commands may run now.
+    /// Marks the postponed keys as written after a write lock is released, so that the skipped
+    /// commands are retried.
     pub fn touch_postponed(&mut self) {
         for (keyspace, key) in std::mem::take(&mut self.postponed) {
             self.touched(keyspace, &key, Change::Any);
         }
     }
 
-    /// Remembers when the value of a key expires, if that ends the wait of commands.
+    /// Records a key's expiry time if its expiry would unblock any commands.
     pub fn set_deadline(
         &mut self,
         keyspace: KeyspaceNumber,
@@ -272,7 +278,8 @@ impl Waiters {
         }
     }
 
-    /// Marks the keys as written that have expired by `now`. Returns whether a line has to be served.
+    /// Marks the keys that have expired by `now` as written. Returns whether any wait list needs to
+    /// be served.
     pub fn touch_expired(&mut self, now: UnixMillis) -> bool {
         while self.deadlines.first().is_some_and(|(deadline, ..)| *deadline <= now)
             && let Some((_, keyspace, key)) = self.deadlines.pop_first()
@@ -286,14 +293,14 @@ impl Waiters {
         self.has_written()
     }
 
-    /// Whether a line has to be served now.
+    /// Returns whether any wait list is ready to be served.
     #[inline]
     pub fn has_written(&self) -> bool {
         !self.written.is_empty() && !self.is_interrupted
     }
 
-    /// Whether commands that wait for `key` must run before others may use it, because serving was
-    /// interrupted. `None` stands for all keys.
+    /// Returns whether commands blocked on `key` must run before others may use it, because serving
+    /// them was interrupted. `None` means any key.
     pub fn precede(&self, keyspace: KeyspaceNumber, key: Option<&[u8]>) -> bool {
         if !self.is_interrupted {
             return false;
@@ -304,7 +311,7 @@ impl Waiters {
         line.is_some_and(|line| line.is_written || self.written.front().is_some_and(is_first))
     }
 
-    /// Takes the key whose line has to be served next.
+    /// Dequeues the next written key whose wait list must be served.
     pub fn take_written(&mut self) -> Option<WrittenKey> {
         let written = self.written.pop_front()?;
         let by_key = self.by_keyspace.get_mut(&written.keyspace);
@@ -316,8 +323,8 @@ impl Waiters {
         Some(written)
     }
 
-    /// Interrupts serving, possibly at a line that was served in part. Until
-    /// [`resume`](Waiters::resume), no line has to be served.
+    /// Suspends serving until [`resume`](Waiters::resume) is called. `unfinished` is a partially
+    /// served key, which will be continued first.
     pub fn interrupt(&mut self, unfinished: Option<WrittenKey>) {
         if let Some(unfinished) = unfinished {
             self.written.push_front(unfinished);
@@ -329,13 +336,14 @@ impl Waiters {
         self.is_interrupted
     }
 
-    /// Continues after an interruption.
+    /// Resumes serving wait lists after an interruption.
     pub fn resume(&mut self) {
         self.is_interrupted = false;
     }
 
-    /// The next command in the line of a key that may have to run if the value of the key has type
-    /// `found`; `None` if there is no value. Those that await the same are in order of arrival.
+    /// Returns the next command blocked on the written key that may be able to proceed. `found` is
+    /// the type of the key's value, or `None` if it does not exist. Commands with the same
+    /// condition are returned in arrival order.
     pub fn next(&self, written: &mut WrittenKey, found: Option<ValueType>) -> Option<Arc<Waiter>> {
         let line = self.by_keyspace.get(&written.keyspace)?.get(&written.key)?;
         let first = match &written.last {
@@ -356,8 +364,8 @@ impl Waiters {
         Some(Arc::clone(waiter))
     }
 
-    /// Called when two databases exchange their keyspaces: the lines move along with their
-    /// databases. Any key may have a value now.
+    /// Moves the wait lists along with their databases when two databases swap keyspaces, and marks
+    /// their keys as written, because any of them may now have a value.
     pub fn swap(&mut self, one: KeyspaceNumber, other: KeyspaceNumber) {
         let taken =
             [(other, one), (one, other)].map(|(to, from)| (to, self.by_keyspace.remove(&from)));
@@ -365,7 +373,7 @@ impl Waiters {
             let Some(mut by_key) = by_key else { continue };
             for (key, line) in &mut by_key {
                 line.is_written = true;
-                // Serving the line finds the deadline of the other value.
+                // The new value's expiry time is picked up when the wait list is served.
                 line.expires_at = None;
                 self.written.push_back(WrittenKey::new(keyspace, key));
             }

@@ -1,4 +1,4 @@
-//! `WATCH`: detects writes to watched keys.
+//! Implements `WATCH` by detecting writes to the keys that clients are watching.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::hash::{Hash, Hasher};
@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use aryavarth::{Keyspace, KeyspaceNumber};
 
-/// Raised when a watched key is written to.
+/// A shared flag that is raised when a watched key is written, which aborts the watching client's
+/// transaction.
 #[derive(Clone, Debug, Default)]
 pub struct WatchFlag(Arc<AtomicBool>);
 
@@ -39,21 +40,25 @@ impl Hash for WatchFlag {
     }
 }
 
-/// The flags of each key. Thousands of clients may watch the same one.
+/// Maps each watched key to the flags of its watchers. The flags are kept in a set because
+/// thousands of clients may watch the same key.
 type Flags = HashMap<Box<[u8]>, HashSet<WatchFlag>>;
 
-/// The watched keys. Nearly always empty, and then free.
+/// The keys that clients are watching with `WATCH`. The table is nearly always empty, in which case
+/// it adds no cost to writes.
 #[derive(Debug, Default)]
 pub struct Watches {
-    /// Has no empty tables.
+    /// The watched keys of each keyspace. Keyspaces without watched keys have no entry.
     by_keyspace: BTreeMap<KeyspaceNumber, Flags>,
-    /// The flags that the open batch has raised, in order.
+    /// The flags raised by writes in the open batch, in order, so that a rollback can lower them
+    /// again.
     raised: Vec<WatchFlag>,
 }
 
 impl Watches {
     pub fn add(&mut self, keyspace: KeyspaceNumber, key: &[u8], flag: &WatchFlag) {
-        // No unit runs now. Without this, writes that need no batch could fill the list.
+        // No request is running, so nothing can be rolled back and the list of raised flags can be
+        // cleared. Otherwise, writes that need no batch could make it grow indefinitely.
         self.keep_raised();
         let by_key = self.by_keyspace.entry(keyspace).or_default();
         match by_key.get_mut(key) {
@@ -75,7 +80,8 @@ impl Watches {
         });
     }
 
-    /// Raises all flags. A raised flag stays raised, so the keys need not be watched any longer.
+    /// Raises the flags of all watched keys. The watches are then dropped, because the flags stay
+    /// raised.
     pub fn touched_all(&mut self) {
         self.keep_raised();
         let all = std::mem::take(&mut self.by_keyspace).into_values();
@@ -97,26 +103,31 @@ impl Watches {
         }
     }
 
-    /// Number of flags that the open batch has raised.
+    /// Returns the number of flags raised by writes in the open batch.
     pub fn raised(&self) -> usize {
         self.raised.len()
     }
 
-    /// Lowers the flags after the first `kept`, because the writes that raised them are undone. No
-    /// transaction has seen them: the queue stayed locked, and it has all keys that one watches.
+    /// Lowers all but the first `kept` raised flags, because the writes that raised them were
+    /// rolled back.
+    ///
+    /// No transaction can have observed these flags: all keys that a transaction watches belong to
+    /// this write queue, which has stayed locked.
     pub fn roll_back(&mut self, kept: usize) {
         self.raised.iter().skip(kept).for_each(WatchFlag::lower);
         self.raised.truncate(kept);
     }
 
-    /// Called when the writes so far can no longer be undone.
+    /// Makes the raised flags permanent. Called once the writes so far can no longer be rolled
+    /// back.
     pub fn keep_raised(&mut self) {
         self.raised.clear();
     }
 
-    /// Raises the flags of keys that exist in one of two keyspaces, and exchanges the others.
+    /// Updates the watches when two databases are swapped. A watched key that exists in either
+    /// keyspace has its flags raised, and the remaining watches move to the other keyspace.
     pub fn swap(&mut self, one: &Keyspace, other: &Keyspace) {
-        // A key that cannot be read exists.
+        // If a key cannot be read, assume that it exists.
         let exists =
             |key: &[u8]| [one, other].iter().any(|keyspace| keyspace.contains(key).unwrap_or(true));
         let mut take = |keyspace: &Keyspace| {

@@ -1,5 +1,5 @@
-//! Commands of Redis and Valkey that this server lacks. The error for them names the missing
-//! feature, and ACL rules may name them.
+//! Redis and Valkey commands that this server does not implement. Calling one returns an error that
+//! names the missing feature, and ACL rules may still refer to them.
 
 use super::CommandList;
 
@@ -43,7 +43,8 @@ const KINDS: &[(&str, &str)] = &[
     ("planned changes of roles: use CLIENT PAUSE, WAIT and REPLICAOF", "failover"),
 ];
 
-/// Further commands and subcommands. Clients get the usual error for them.
+/// Other unimplemented commands and subcommands, for which clients get the ordinary unknown-command
+/// error.
 const OTHERS: &str = "\
     client|import-source cluster|addslots cluster|addslotsrange cluster|bumpepoch \
     cluster|cancelslotmigrations cluster|delslots cluster|delslotsrange cluster|failover \
@@ -52,11 +53,11 @@ const OTHERS: &str = "\
     cluster|set-config-epoch cluster|setslot cluster|slot-stats cluster|syncslots clusterscan \
     commandlog hotkeys script|debug script|show";
 
-/// How the commands of the modules begin that Redis 8 and Valkey are shipped with.
+/// Command name prefixes of the modules that ship with Redis 8 and Valkey.
 const MODULES: &str = "_ft. bf. cf. cms. ft. json. search. tdigest. timeseries. topk. ts.";
 
-/// Whether an ACL rule names what only Redis or Valkey have: `vadd`, `script|debug`. Such
-/// a rule allows and denies nothing here.
+/// Returns whether an ACL rule names a command that only Redis or Valkey implement, such as `vadd`
+/// or `script|debug`. Such a rule is accepted but has no effect.
 pub fn is_named_by(rule: &[u8], commands: CommandList) -> bool {
     let rule = rule.to_ascii_lowercase();
     let command = rule.split(|byte| *byte == b'|').next().unwrap_or_default();
@@ -67,8 +68,8 @@ pub fn is_named_by(rule: &[u8], commands: CommandList) -> bool {
             .any(|prefix| command.starts_with(prefix) && commands.find(command).is_none())
 }
 
-/// What this server lacks for a command of Redis. `None` if Redis does not have the command either,
-/// or this server has it.
+/// Returns the missing feature that a Redis command needs, or `None` if the command is implemented
+/// here or unknown to Redis as well.
 pub fn absent(name: &[u8]) -> Option<&'static str> {
     let mut kinds = KINDS.iter();
     let has =

@@ -1,4 +1,4 @@
-//! The arguments of a command as `COMMAND DOCS` shows them: a tree.
+//! Describes a command's arguments as a tree, in the form that `COMMAND DOCS` returns.
 //!
 //! ```text
 //!  arg::KEY, arg::one_of("condition", &[arg::token("nx", "NX"), …]).optional()
@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-// Arguments that commands of several types have.
+// Arguments shared by the commands of several data types.
 pub const KEY: Argument = key("key", 0);
 pub const KEYS: Argument = KEY.multiple();
 pub const NUMKEYS: Argument = integer("numkeys");
@@ -37,48 +37,48 @@ pub const EXPIRY_CONDITION: Argument = one_of(
 )
 .optional();
 
-/// An argument of a command.
+/// The documentation of one command argument.
 #[derive(Clone, Copy, Debug)]
 pub struct Argument {
-    /// Its name.
+    /// The argument's name.
     pub name: &'static str,
-    /// Its type.
+    /// The argument's type.
     pub kind: ArgumentKind,
-    /// The word before it, or the word that it is.
+    /// The keyword that precedes the value, or the keyword itself for a pure token.
     pub token: Option<&'static str>,
-    /// Whether it may be left out, and whether it may be repeated.
+    /// Whether the argument is optional, and whether it may be repeated.
     pub flags: ArgumentFlags,
-    /// The version of Redis that introduced it, if later than the command.
+    /// The Redis version that introduced the argument, if it is newer than the command.
     pub since: Option<&'static str>,
 }
 
-/// The type of an argument, in the words of `COMMAND DOCS`.
+/// The type of an argument, as reported by `COMMAND DOCS`.
 #[derive(Clone, Copy, Debug)]
 pub enum ArgumentKind {
-    /// A key; the number of its key specification.
+    /// A key, with the index of its key specification.
     Key(usize),
-    /// Any bytes.
+    /// An arbitrary byte string.
     String,
-    /// A whole number.
+    /// An integer.
     Integer,
-    /// A number.
+    /// A floating-point number.
     Double,
-    /// A pattern of keys or names.
+    /// A glob pattern that matches keys or names.
     Pattern,
-    /// A pattern of keys that the command reads; the number of their key specification.
+    /// A pattern for keys that the command reads, with the index of their key specification.
     KeyPattern(usize),
-    /// A time stamp.
+    /// A Unix timestamp.
     UnixTime,
-    /// The token alone.
+    /// A keyword that takes no value, such as `NX`.
     PureToken,
-    /// One of these.
+    /// Exactly one of the nested arguments.
     OneOf(&'static [Argument]),
-    /// All of these, in this order.
+    /// All of the nested arguments, in order.
     Block(&'static [Argument]),
 }
 
 impl ArgumentKind {
-    /// Its name in the reply.
+    /// Returns the name of this type in `COMMAND DOCS` replies.
     pub const fn name(self) -> &'static str {
         match self {
             ArgumentKind::Key(_) => "key",
@@ -93,7 +93,7 @@ impl ArgumentKind {
         }
     }
 
-    /// The arguments it consists of.
+    /// Returns the nested arguments of a `OneOf` or `Block`, or an empty slice for other types.
     pub const fn parts(self) -> &'static [Argument] {
         match self {
             ArgumentKind::OneOf(parts) | ArgumentKind::Block(parts) => parts,
@@ -111,7 +111,7 @@ pub struct ArgumentFlags {
 }
 
 impl ArgumentFlags {
-    /// Their names in the reply.
+    /// Returns the names of the flags that are set, as `COMMAND DOCS` reports them.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         [
             (self.optional, "optional"),
@@ -129,38 +129,38 @@ impl Argument {
         Argument { name, kind, token: None, flags, since: None }
     }
 
-    /// It follows this word.
+    /// Sets the keyword that precedes the argument.
     pub const fn token(mut self, token: &'static str) -> Argument {
         self.token = Some(token);
         self
     }
 
-    /// It may be left out.
+    /// Marks the argument as optional.
     pub const fn optional(mut self) -> Argument {
         self.flags.optional = true;
         self
     }
 
-    /// It may be repeated.
+    /// Marks the argument as repeatable.
     pub const fn multiple(mut self) -> Argument {
         self.flags.multiple = true;
         self
     }
 
-    /// If it is repeated, so is its token.
+    /// Specifies that the keyword is repeated with each occurrence of the argument.
     pub const fn repeat_token(mut self) -> Argument {
         self.flags.multiple_token = true;
         self
     }
 
-    /// This version of Redis introduced it.
+    /// Sets the Redis version that introduced the argument.
     pub const fn since(mut self, version: &'static str) -> Argument {
         self.since = Some(version);
         self
     }
 }
 
-/// The syntax, as in `[LIMIT <offset> <count>]`.
+/// Formats the argument's syntax, for example `[LIMIT <offset> <count>]`.
 impl fmt::Display for Argument {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ArgumentFlags { optional, multiple, multiple_token } = self.flags;
@@ -183,52 +183,52 @@ impl fmt::Display for Argument {
     }
 }
 
-/// A key; `spec` is the number of its key specification: 0 for the first that the command declares.
+/// Declares a key argument. `spec` is the zero-based index of its key specification in the command.
 pub const fn key(name: &'static str, spec: usize) -> Argument {
     Argument::new(name, ArgumentKind::Key(spec))
 }
 
-/// Any bytes.
+/// Declares an argument that takes an arbitrary byte string.
 pub const fn string(name: &'static str) -> Argument {
     Argument::new(name, ArgumentKind::String)
 }
 
-/// A whole number.
+/// Declares an integer argument.
 pub const fn integer(name: &'static str) -> Argument {
     Argument::new(name, ArgumentKind::Integer)
 }
 
-/// A number.
+/// Declares a floating-point argument.
 pub const fn double(name: &'static str) -> Argument {
     Argument::new(name, ArgumentKind::Double)
 }
 
-/// A pattern of keys or names.
+/// Declares an argument that is a glob pattern for keys or names.
 pub const fn pattern(name: &'static str) -> Argument {
     Argument::new(name, ArgumentKind::Pattern)
 }
 
-/// A pattern of keys that the command reads; `spec` as for [`key`].
+/// Declares a pattern for keys that the command reads. `spec` has the same meaning as in [`key`].
 pub const fn key_pattern(name: &'static str, spec: usize) -> Argument {
     Argument::new(name, ArgumentKind::KeyPattern(spec))
 }
 
-/// A time stamp.
+/// Declares a Unix timestamp argument.
 pub const fn unix_time(name: &'static str) -> Argument {
     Argument::new(name, ArgumentKind::UnixTime)
 }
 
-/// A word by itself.
+/// Declares a keyword that takes no value, such as `NX`.
 pub const fn token(name: &'static str, token: &'static str) -> Argument {
     Argument::new(name, ArgumentKind::PureToken).token(token)
 }
 
-/// One of several.
+/// Declares a choice of exactly one of `parts`.
 pub const fn one_of(name: &'static str, parts: &'static [Argument]) -> Argument {
     Argument::new(name, ArgumentKind::OneOf(parts))
 }
 
-/// Several in this order.
+/// Declares a group of arguments that appear together, in order.
 pub const fn block(name: &'static str, parts: &'static [Argument]) -> Argument {
     Argument::new(name, ArgumentKind::Block(parts))
 }

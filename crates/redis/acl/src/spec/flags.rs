@@ -1,7 +1,7 @@
-//! Sets of the words that `COMMAND INFO` and `ACL CAT` use, one bit a word.
+//! Bitsets for the flags and categories that `COMMAND INFO` and `ACL CAT` report.
 
-/// Declares a set of named bits: its type, its members, and how to go from a name to a member and
-/// back.
+/// Declares a bitset type with a constant for each member, and conversions between members and
+/// their names.
 macro_rules! named_bits {
     ($(#[$meta:meta])* $name:ident: $bits:ty {
         $($(#[$doc:meta])* $member:ident = $text:literal,)*
@@ -17,38 +17,39 @@ macro_rules! named_bits {
             /// The empty set.
             pub const NONE: $name = $name(0);
             $($(#[$doc])* pub const $member: $name = $name(1 << Position::$member as u32);)*
-            /// The members by name, in the order Redis lists them.
+            /// Every member with its name, in the order in which Redis lists them.
             pub const NAMES: &[(&str, $name)] = &[$(($text, $name::$member),)*];
 
-            /// The union.
+            /// Returns the union of the two sets.
             pub const fn with(self, other: $name) -> $name {
                 $name(self.0 | other.0)
             }
 
-            /// Whether it contains all members of `other`.
+            /// Returns whether this set contains all members of `other`.
             pub const fn contains(self, other: $name) -> bool {
                 self.0 & other.0 == other.0
             }
 
-            /// Whether it contains any member of `other`.
+            /// Returns whether this set contains any member of `other`.
             pub const fn intersects(self, other: $name) -> bool {
                 self.0 & other.0 != 0
             }
 
-            /// The names of its members.
+            /// Returns the names of the members of this set.
             pub fn names(self) -> impl Iterator<Item = &'static str> {
                 let all = Self::NAMES.iter();
                 all.filter(move |(_, bit)| self.contains(*bit)).map(|(name, _)| *name)
             }
 
-            /// The member of that name, in any case.
+            /// Looks up a member by name, ignoring case.
             pub fn named(name: &[u8]) -> Option<$name> {
                 let mut all = Self::NAMES.iter();
                 let found = all.find(|(text, _)| text.as_bytes().eq_ignore_ascii_case(name));
                 found.map(|(_, bit)| *bit)
             }
 
-            /// Parses names, a space apart. In a constant, an unknown name does not compile.
+            /// Parses a space-separated list of names. An unknown name panics, which is a compile
+            /// error in a constant.
             pub const fn parse(text: &str) -> $name {
                 let text = text.as_bytes();
                 let mut start = 0;
@@ -78,7 +79,7 @@ macro_rules! named_bits {
     };
 }
 
-/// Whether `text[start..end]` is `word`.
+/// Returns whether `text[start..end]` equals `word`.
 pub const fn same(text: &[u8], start: usize, end: usize, word: &[u8]) -> bool {
     if end - start != word.len() {
         return false;
@@ -100,43 +101,43 @@ pub use key_flags::KeyFlags;
 #[expect(clippy::module_inception, reason = "a module for each set, so that they do not meet")]
 mod flags {
     named_bits! {
-        /// What a command is, as in the third field of `COMMAND INFO`.
+        /// Command flags, as reported in the third field of `COMMAND INFO`.
         Flags: u32 {
-            /// May change the data.
+            /// The command may modify data.
             WRITE = "write",
-            /// Reads data and changes none.
+            /// The command reads data without modifying it.
             READONLY = "readonly",
-            /// May add data, so it is refused when the disk is full.
+            /// The command may add data, so it is rejected when the disk is full.
             DENYOOM = "denyoom",
-            /// For operators.
+            /// The command is administrative.
             ADMIN = "admin",
-            /// About channels.
+            /// The command is part of Pub/Sub.
             PUBSUB = "pubsub",
-            /// Not in scripts.
+            /// The command cannot be called from scripts.
             NOSCRIPT = "noscript",
-            /// May wait.
+            /// The command may block the client.
             BLOCKING = "blocking",
-            /// Runs while the store is being opened.
+            /// The command is allowed while the store is being opened.
             LOADING = "loading",
-            /// Does not run while the store is replaced.
+            /// The command is not allowed while the store's data is being replaced.
             NO_ASYNC_LOADING = "no_async_loading",
-            /// Runs on a replica that lost its leader.
+            /// The command is allowed on a replica that has lost its leader.
             STALE = "stale",
-            /// Not shown to `MONITOR`.
+            /// The command is hidden from `MONITOR`.
             SKIP_MONITOR = "skip_monitor",
-            /// Not in the slow log.
+            /// The command is not recorded in the slow log.
             SKIP_SLOWLOG = "skip_slowlog",
-            /// Runs in a constant or logarithmic time.
+            /// The command runs in constant or logarithmic time.
             FAST = "fast",
-            /// Runs before the connection is authenticated.
+            /// The command is allowed before the client has authenticated.
             NOAUTH = "no_auth",
-            /// Some keys are not where the fields first, last and step say.
+            /// The command has keys that the first key, last key and step fields cannot describe.
             MOVABLEKEYS = "movablekeys",
-            /// Runs while a script does not end.
+            /// The command is allowed while the server is busy with a long-running script.
             ALLOW_BUSY = "allow_busy",
-            /// Not in a transaction.
+            /// The command is not allowed inside a transaction.
             NO_MULTI = "no_multi",
-            /// Its keys may be left out.
+            /// The command's key arguments are optional.
             NO_MANDATORY_KEYS = "no_mandatory_keys",
         }
     }
@@ -144,51 +145,52 @@ mod flags {
 
 mod categories {
     named_bits! {
-        /// The categories of access lists that a command is in (`@read`, ...).
+        /// The ACL categories that a command belongs to, such as `@read`.
         Categories: u32 {
-            /// About keys, whatever their type.
+            /// Commands that operate on keys of any type.
             KEYSPACE = "keyspace",
-            /// Reads.
+            /// Commands that read data.
             READ = "read",
-            /// Writes.
+            /// Commands that write data.
             WRITE = "write",
-            /// About sets.
+            /// Commands that operate on sets.
             SET = "set",
-            /// About sorted sets.
+            /// Commands that operate on sorted sets.
             SORTEDSET = "sortedset",
-            /// About lists.
+            /// Commands that operate on lists.
             LIST = "list",
-            /// About hashes.
+            /// Commands that operate on hashes.
             HASH = "hash",
-            /// About strings.
+            /// Commands that operate on strings.
             STRING = "string",
-            /// About bits of strings.
+            /// Commands that treat strings as bitmaps.
             BITMAP = "bitmap",
-            /// About HyperLogLogs.
+            /// Commands that operate on HyperLogLogs.
             HYPERLOGLOG = "hyperloglog",
-            /// About geospatial indexes.
+            /// Commands that operate on geospatial indexes.
             GEO = "geo",
-            /// About streams.
+            /// Commands that operate on streams.
             STREAM = "stream",
-            /// About channels.
+            /// Pub/Sub commands.
             PUBSUB = "pubsub",
-            /// For operators.
+            /// Administrative commands.
             ADMIN = "admin",
-            /// Runs in a constant or logarithmic time.
+            /// Commands that run in constant or logarithmic time.
             FAST = "fast",
-            /// All that is not fast.
+            /// All commands that are not in `@fast`.
             SLOW = "slow",
-            /// May wait.
+            /// Commands that may block the client.
             BLOCKING = "blocking",
-            /// May harm the data or the server.
+            /// Commands that can harm the data or the server.
             DANGEROUS = "dangerous",
-            /// About the connection.
+            /// Commands that manage the connection.
             CONNECTION = "connection",
-            /// About transactions.
+            /// Commands that control transactions.
             TRANSACTION = "transaction",
-            /// About scripts.
+            /// Commands that run or manage scripts.
             SCRIPTING = "scripting",
-            // Those of Redis 8 and its modules. Rules may name them all; `ACL CAT` has those with commands.
+            // Categories from Redis 8 and its modules. Rules may refer to any of them, but
+            // `ACL CAT` lists only those that contain commands.
             ARRAY = "array",
             BLOOM = "bloom",
             CMS = "cms",
@@ -204,39 +206,39 @@ mod categories {
 
 mod key_flags {
     named_bits! {
-        /// What a command does with a key, as in the specifications of `COMMAND INFO`.
+        /// How a command accesses a key, as reported in the key specifications of `COMMAND INFO`.
         KeyFlags: u32 {
-            /// Reads the value.
+            /// The command only reads the value.
             RO = "RO",
-            /// Reads the value and changes it.
+            /// The command reads and modifies the value.
             RW = "RW",
-            /// Overwrites the value.
+            /// The command overwrites the value.
             OW = "OW",
-            /// Removes the key.
+            /// The command removes the key.
             RM = "RM",
-            /// Returns, copies or depends on what is in the value.
+            /// The command returns, copies or depends on the contents of the value.
             ACCESS = "access",
-            /// Changes the value, which may depend on what it was.
+            /// The command updates the value, possibly based on its previous contents.
             UPDATE = "update",
-            /// Adds to the value and neither changes nor removes what it was.
+            /// The command adds to the value without changing or removing existing contents.
             INSERT = "insert",
-            /// Removes from the value.
+            /// The command removes part of the value.
             DELETE = "delete",
-            /// It is no key but a channel, which belongs to a shard as a key does.
+            /// The argument is a shard channel, which is routed like a key but is not one.
             NOT_KEY = "not_key",
-            /// The flags depend on the arguments.
+            /// The kind of access depends on the command's other arguments.
             VARIABLE_FLAGS = "variable_flags",
         }
     }
 }
 
 impl KeyFlags {
-    /// Whether a user must be allowed to read the key.
+    /// Returns whether this access requires read permission on the key.
     pub const fn reads(self) -> bool {
         self.contains(KeyFlags::ACCESS)
     }
 
-    /// Whether a user must be allowed to write the key.
+    /// Returns whether this access requires write permission on the key.
     pub const fn writes(self) -> bool {
         self.intersects(KeyFlags::UPDATE.with(KeyFlags::INSERT).with(KeyFlags::DELETE))
     }

@@ -1,20 +1,20 @@
-//! The numbers of commands.
+//! Numeric identifiers for commands.
 
-/// A command or subcommand of the registry.
+/// Identifies a command or subcommand in the registry.
 ///
-/// Its number is its bit in the rules of an access list, and where its statistics are. It is the
-/// same as long as the process runs, and is never stored.
+/// The id is the command's index in ACL bitsets and in the command statistics. It is stable for the
+/// lifetime of the process and is never persisted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct CommandId(pub u16);
 
 impl CommandId {
-    /// There are fewer commands and subcommands than this.
+    /// Exclusive upper bound on command ids.
     pub const LIMIT: usize = 512;
 
-    /// That of a command which the registry does not have yet.
+    /// Placeholder id for a command that has not been registered yet.
     pub(super) const UNKNOWN: CommandId = CommandId(u16::MAX);
 
-    /// Its number, below [`CommandId::LIMIT`].
+    /// Returns the id as an index below [`CommandId::LIMIT`].
     #[inline]
     pub const fn index(self) -> usize {
         self.0 as usize

@@ -1,4 +1,5 @@
-//! Which arguments of a request are keys, and what the command does with each.
+//! Key specifications, which describe which arguments of a request are keys and how the command
+//! accesses them.
 //!
 //! ```text
 //!  GET key                     begins at 1, one key
@@ -14,41 +15,42 @@ use aryavarth_types::integer;
 use super::Spec;
 use super::flags::{Flags, KeyFlags};
 
-/// Where some keys of a command are: a key specification of Redis.
+/// A Redis key specification, which locates one group of keys among a command's arguments.
 #[derive(Clone, Copy, Debug)]
 pub struct KeySpec {
-    /// Where to begin.
+    /// The argument at which the search for keys starts.
     pub begin: Begin,
-    /// How to go on from there.
+    /// How to find the keys, relative to the starting argument.
     pub find: FindKeys,
-    /// What the command does with them.
+    /// How the command accesses these keys.
     pub flags: KeyFlags,
 }
 
-/// Finds a key among the arguments of a request.
+/// A function that returns the index of a key among a request's arguments.
 pub type FindKey = fn(&dyn Arguments) -> Option<usize>;
 
 /// The argument at which a key specification begins.
 #[derive(Clone, Copy, Debug)]
 pub enum Begin {
-    /// The one with this number; the name of the command is number 0.
+    /// Starts at a fixed argument index, where the command name is index 0.
     Index(u8),
-    /// The one after an option.
+    /// Starts at the argument that follows a keyword.
     After {
-        /// The name of the option, in upper case.
+        /// The keyword, in uppercase.
         word: &'static str,
-        /// Where clients begin to look for it.
+        /// The argument index at which clients start searching for the keyword.
         from: i8,
-        /// The parser of the command. Clients may take the value of another option for the name of
-        /// this one.
+        /// Finds the position by parsing the command. A plain keyword search, as clients do it, can
+        /// mistake another option's value for the keyword.
         find: FindKey,
     },
-    /// This function finds it. Clients cannot compute its position.
+    /// Starts at a position that this function computes, and that clients cannot determine.
     Unknown(FindKey),
 }
 
 impl Begin {
-    /// The number of the argument, which may be past the last. `None` if the option is missing.
+    /// Returns the index of the starting argument, which may be out of range, or `None` if the
+    /// keyword is absent.
     #[inline(always)]
     fn number<A: Arguments + ?Sized>(self, arguments: &A) -> Option<usize> {
         match self {
@@ -61,20 +63,21 @@ impl Begin {
 /// How to find keys from where a specification begins.
 #[derive(Clone, Copy, Debug)]
 pub enum FindKeys {
-    /// Every `step`-th argument.
+    /// The keys are every `step`-th argument in a range.
     Range {
-        /// The last one, counted from where it begins; negative, from the end (-1 is the last).
+        /// Offset of the last key from the starting argument. Negative values count from the end,
+        /// so -1 is the last argument.
         last: i32,
-        /// From one key to the next.
+        /// Distance between consecutive keys, in arguments.
         step: u8,
-        /// If not 0, only the first of so many equal parts of what follows are keys.
+        /// If nonzero, only the first `1 / limit` of the remaining arguments are keys.
         limit: u8,
     },
-    /// The argument where it begins says how many keys there are.
+    /// The starting argument gives the number of keys, as `numkeys` does in `EVAL`.
     Counted {
-        /// The first, counted from where it begins.
+        /// Offset of the first key from the argument that holds the count.
         first: u8,
-        /// From one key to the next.
+        /// Distance between consecutive keys, in arguments.
         step: u8,
     },
 }
@@ -87,10 +90,10 @@ pub struct KeySpecs {
 }
 
 impl KeySpecs {
-    /// As many as `GEORADIUS` has.
+    /// Maximum number of key specifications per command, which `GEORADIUS` reaches.
     const MOST: usize = 3;
 
-    /// Those of a command without keys.
+    /// The empty list, for commands without keys.
     pub const NONE: KeySpecs = {
         let unused = KeySpec {
             begin: Begin::Index(0),
@@ -100,54 +103,54 @@ impl KeySpecs {
         KeySpecs { specs: [unused; KeySpecs::MOST], count: 0 }
     };
 
-    /// These and another one.
+    /// Appends a key specification.
     pub const fn with(mut self, spec: KeySpec) -> KeySpecs {
         self.specs[self.count as usize] = spec;
         self.count += 1;
         self
     }
 
-    /// Whether there are none.
+    /// Returns whether the command has no key specifications.
     #[inline]
     pub const fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// The specifications in order.
+    /// Returns the key specifications in declaration order.
     #[inline]
     pub fn as_slice(&self) -> &[KeySpec] {
         &self.specs[..usize::from(self.count)]
     }
 }
 
-/// The fields first, last and step of `COMMAND INFO`.
+/// The first key, last key and step fields of a `COMMAND INFO` reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyRange {
-    /// The first key; zero if there is none.
+    /// Argument index of the first key, or zero if there are no keys.
     pub first: i64,
-    /// The last one; negative, from the end.
+    /// Argument index of the last key. Negative values count from the end.
     pub last: i64,
-    /// From one key to the next.
+    /// Distance between consecutive keys, in arguments.
     pub step: i64,
 }
 
-/// A key among the arguments.
+/// The position of a key in a request, and how the command accesses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyPosition {
-    /// Which argument it is.
+    /// The key's argument index.
     pub index: usize,
-    /// What the command does with it.
+    /// How the command accesses the key.
     pub flags: KeyFlags,
 }
 
-/// Why `COMMAND GETKEYS` has no answer.
+/// An error from `COMMAND GETKEYS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeysError {
     /// The command has no keys.
     NoKeys,
-    /// Too few arguments or too many.
+    /// The request has the wrong number of arguments.
     Arity,
-    /// The number of keys is none, or more than there are arguments.
+    /// The key count is zero, invalid, or larger than the number of arguments.
     Arguments,
 }
 
@@ -164,8 +167,8 @@ impl fmt::Display for KeysError {
 impl std::error::Error for KeysError {}
 
 impl Spec {
-    /// The numbers of those `arguments` that are keys or shard channels, without allocating. Of
-    /// arguments that the command will refuse it yields the keys that are certain.
+    /// Returns the indexes of the arguments that are keys or shard channels, without allocating.
+    /// For a malformed request, it yields only the keys that can be identified with certainty.
     #[inline]
     pub fn keys<'a, A: Arguments + ?Sized>(
         &'a self,
@@ -174,8 +177,7 @@ impl Spec {
         self.declared_keys(arguments).map(|key| key.index)
     }
 
-    /// The keys among `arguments`, each with what the command does with it: what access lists ask
-    /// for.
+    /// Returns the keys in `arguments` together with how each is accessed, for permission checks.
     pub fn accessed_keys<'a, A: Arguments + ?Sized>(
         &'a self,
         arguments: &'a A,
@@ -189,18 +191,19 @@ impl Spec {
         })
     }
 
-    /// The [`keys`](Spec::keys) themselves.
+    /// Like [`keys`](Spec::keys), but returns the keys themselves instead of their indexes.
     #[inline]
     pub fn key_names<'a, 'r>(&'a self, args: &'a Args<'r>) -> impl Iterator<Item = &'r [u8]> {
         self.keys(args).filter_map(|key| args.get(key))
     }
 
-    /// All keys of a request that may write, and none of other requests.
+    /// Returns all keys of the request if the command may write, and no keys otherwise.
     pub fn keys_to_write<'r>(&self, args: Args<'r>) -> Vec<&'r [u8]> {
         if self.may_write() { self.key_names(&args).collect() } else { Vec::new() }
     }
 
-    /// Whether it may use keys that are not among its arguments, as `SORT` does with `BY`.
+    /// Returns whether the command may access keys that are not among its arguments, as `SORT` does
+    /// with `BY`.
     pub fn may_use_undeclared_keys(&self) -> bool {
         let is_unknown = |spec: &KeySpec| matches!(spec.begin, Begin::Unknown(_));
         self.writes_all_keys() || self.key_specs.as_slice().iter().any(is_unknown)
@@ -212,7 +215,7 @@ impl Spec {
         Keys { specs, arguments, at: 0, end: 0, step: 1, flags: KeyFlags::NONE }
     }
 
-    /// What `COMMAND INFO` shows of the keys in its fields four to six.
+    /// Returns the first key, last key and step, which are fields four to six of `COMMAND INFO`.
     pub fn key_range(&self) -> KeyRange {
         let mut whole = KeyRange::default();
         for spec in self.key_specs.as_slice() {
@@ -230,8 +233,9 @@ impl Spec {
     }
 }
 
-/// Where the keys are, for `COMMAND GETKEYS` and `COMMAND GETKEYSANDFLAGS`. For a container give
-/// the subcommand; `arguments` begin with the container's name all the same.
+/// Locates the keys of a request for `COMMAND GETKEYS` and `COMMAND GETKEYSANDFLAGS`. For a
+/// container command, pass the subcommand's spec, although `arguments` still starts with the
+/// container's name.
 pub fn key_positions<A: Arguments + ?Sized>(
     command: &Spec,
     arguments: &A,
@@ -250,12 +254,13 @@ pub fn key_positions<A: Arguments + ?Sized>(
     Ok(positions)
 }
 
-/// The keys of a request, as the specifications of its command define them.
+/// An iterator over the keys of a request, driven by the command's key specifications.
 struct Keys<'a, A: ?Sized> {
-    /// Those not begun.
+    /// The key specifications that remain to be processed.
     specs: &'a [KeySpec],
     arguments: &'a A,
-    /// The next key of the one begun, if below the end.
+    /// Index of the next key of the current specification, which is exhausted once this reaches
+    /// `end`.
     at: usize,
     end: usize,
     step: usize,
@@ -301,7 +306,7 @@ impl<A: Arguments + ?Sized> Keys<'_, A> {
                 let keys = counted(self.arguments, begin);
                 (self.at, self.step) = (begin + usize::from(first), usize::from(step));
                 let end = keys.saturating_mul(self.step).saturating_add(self.at);
-                // A count that does not fit leaves the keys unknown.
+                // Yield no keys if the count exceeds the available arguments.
                 self.end = if end <= count { end } else { 0 };
             }
         }
@@ -312,12 +317,12 @@ fn counted<A: Arguments + ?Sized>(arguments: &A, index: usize) -> usize {
     if index >= arguments.count() {
         return 0;
     }
-    // As the commands parse it.
+    // Parse the count exactly as the commands themselves do.
     let count = integer::parse_i64(arguments.argument(index));
     count.and_then(|count| count.try_into().ok()).unwrap_or(0)
 }
 
-/// Whether one of the arguments from number `from` on is `word`, in any case.
+/// Returns whether any argument from index `from` onwards equals `word`, ignoring case.
 pub fn any(arguments: &dyn Arguments, from: usize, word: &[u8]) -> bool {
     (from..arguments.count()).any(|index| arguments.argument(index).eq_ignore_ascii_case(word))
 }

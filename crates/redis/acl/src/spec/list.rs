@@ -1,4 +1,5 @@
-//! All commands, for modules that the registry itself needs.
+//! The list of all commands, passed to modules that cannot use the registry because the registry
+//! depends on them.
 
 use std::fmt;
 
@@ -7,7 +8,7 @@ use aryavarth_resp::Args;
 use super::Spec;
 use super::flags::Categories;
 
-/// All commands, each followed by its subcommands.
+/// The specs of all commands, each directly followed by those of its subcommands.
 #[derive(Clone, Copy)]
 pub struct CommandList(&'static [&'static Spec]);
 
@@ -16,41 +17,42 @@ impl CommandList {
         CommandList(all)
     }
 
-    /// How many commands and subcommands there are.
+    /// Returns the total number of commands and subcommands.
     pub fn count(self) -> usize {
         self.0.len()
     }
 
-    /// The command with this [index](super::CommandId::index).
+    /// Returns the command with the given [index](super::CommandId::index).
     pub fn get(self, index: usize) -> Option<&'static Spec> {
         self.0.get(index).copied()
     }
 
-    /// The command of that name, in any case: `get`, `config|get`.
+    /// Looks up a command by its full name, such as `get` or `config|get`, ignoring case.
     pub fn find(self, full_name: &[u8]) -> Option<&'static Spec> {
         let mut all = self.0.iter().copied();
         all.find(|spec| spec.full_name.as_bytes().eq_ignore_ascii_case(full_name))
     }
 
-    /// The command or subcommand of a request, by its original name.
+    /// Returns the command or subcommand that a request invokes, looking it up by its original
+    /// name.
     pub fn of_request(self, args: Args<'_>) -> Option<&'static Spec> {
         let command = self.find(args.get(0)?)?;
         Some(self.subcommands(command).find(|sub| args.is(1, sub.name)).unwrap_or(command))
     }
 
-    /// The subcommands of a command.
+    /// Returns the subcommands of `spec`.
     pub fn subcommands(self, spec: &Spec) -> impl Iterator<Item = &'static Spec> {
         let following = self.0.iter().copied().skip(spec.id.index() + 1);
         let is_container = !spec.is_subcommand();
         following.take_while(move |next| is_container && next.is_subcommand())
     }
 
-    /// The names of the categories that have commands.
+    /// Returns the names of the categories that contain at least one command.
     pub fn categories(self) -> impl Iterator<Item = &'static str> {
         self.0.iter().fold(Categories::NONE, |all, spec| all.with(spec.categories)).names()
     }
 
-    /// The commands and subcommands in a category.
+    /// Returns the commands and subcommands in `category`.
     pub fn in_category(self, category: Categories) -> impl Iterator<Item = &'static Spec> {
         self.0.iter().copied().filter(move |spec| spec.categories.contains(category))
     }

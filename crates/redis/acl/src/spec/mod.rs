@@ -31,77 +31,86 @@ use self::arg::Argument;
 use self::flags::{Categories, Flags, KeyFlags};
 use self::keys::KeySpecs;
 
-/// What a command does with its key, if that depends on its options.
+/// Computes how a command accesses its key, for commands where that depends on the options.
 pub type KeyFlagsOf = fn(&dyn Arguments) -> KeyFlags;
 
-/// The specification of a command or subcommand: all but the function that runs it.
+/// The metadata of a command or subcommand, which is everything except its handler.
 #[derive(Clone, Copy, Debug)]
 pub struct Spec {
-    /// Its number. The registry sets it.
+    /// The command's id, assigned by the registry.
     pub id: CommandId,
     pub special: Special,
     pub properties: Properties,
     pub runs_on: RunsOn,
     /// Decides whether a request may take long, if that depends on its arguments.
     pub may_take_long_if: Option<fn(Args<'_>) -> bool>,
-    /// Its name in lower case; of a subcommand, without its container.
+    /// The command's name in lowercase. For a subcommand, this excludes the container's name.
     pub name: &'static str,
-    /// Its name as error messages and access lists write it: `get`, `config|get`.
+    /// The name used in error messages and ACL rules, such as `get` or `config|get`.
     pub full_name: &'static str,
-    /// How many arguments there must be, the name (and that of the container) included; if
-    /// negative, at least so many.
+    /// The required number of arguments, including the command and container names. A negative
+    /// value `-n` means at least `n`.
     pub arity: i32,
-    /// Its flags, as `COMMAND INFO` lists them.
+    /// The command's flags, as reported by `COMMAND INFO`.
     pub flags: Flags,
-    /// The categories it is in. The registry adds those that follow from its flags and its family.
+    /// The command's ACL categories. The registry adds those implied by its flags and its command
+    /// family.
     pub categories: Categories,
-    /// Where its keys are.
+    /// Describes which of the command's arguments are keys.
     pub key_specs: KeySpecs,
-    /// How clients of a cluster send it to several nodes and put the replies together.
+    /// Command tips, which tell cluster clients how to send the command to several nodes and
+    /// combine the replies.
     pub tips: &'static [&'static str],
-    /// The description in `COMMAND DOCS`.
+    /// The documentation returned by `COMMAND DOCS`.
     pub docs: Docs,
-    /// It names no keys and concerns all of them, as `DBSIZE`.
+    /// Whether the command applies to the whole keyspace without naming any key, as `DBSIZE` does.
     pub is_about_all_keys: bool,
-    /// What it does with the values of all keys, without naming them, as `PSYNC` does.
+    /// How the command accesses the values of all keys without naming them, as `PSYNC` does. `None`
+    /// for other commands.
     pub all_values: Option<KeyFlags>,
-    /// It names no keys and does the same on every node, so that nodes may forward it.
+    /// Whether the command has no keys and behaves identically on every node, so that it may be
+    /// forwarded.
     pub is_same_everywhere: bool,
-    /// It uses neither keys nor the state of its connection, so it can run on any thread.
+    /// Whether the command uses neither keys nor connection state, so that it can run on any
+    /// thread.
     pub is_about_server: bool,
-    /// It runs between `MULTI` and `EXEC` instead of being queued.
+    /// Whether the command runs immediately between `MULTI` and `EXEC`, instead of being queued.
     pub runs_in_multi: bool,
-    /// It writes, and its reads still count as hits and misses.
+    /// Whether the command's reads count as keyspace hits and misses, even though it is a write
+    /// command.
     pub counts_hits: bool,
-    /// Whether it usually replaces the values of its keys without reading them, as `SET` does.
+    /// Whether the command usually replaces values without reading them, as `SET` does.
     pub overwrites: bool,
-    /// Whether it only removes keys or parts of their values, as `LPOP` does.
+    /// Whether the command only removes keys or parts of their values, as `LPOP` does.
     pub only_removes: bool,
-    /// The argument that names an element of its collection, if there are no options.
+    /// Index of the argument that names a collection element, assuming that the request has no
+    /// options.
     pub element: Option<u8>,
-    /// It asks about keys without using them, so they may be evicted as before.
+    /// Whether the command inspects keys without marking them as used, so that their eviction order
+    /// is unaffected.
     pub leaves_keys_unused: bool,
-    /// It begins or ends subscriptions, and confirms each by a message of its own.
+    /// Whether the command subscribes or unsubscribes, confirming each channel with a separate
+    /// message.
     pub subscribes: bool,
     /// Which arguments are channels that a user must have permission for.
     pub channels: Channels,
     pub key_flags: Option<KeyFlagsOf>,
 }
 
-/// Arguments that are channels, for access lists.
+/// Specifies which arguments of a command are channels, for permission checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Channels {
     None,
-    /// The first one.
+    /// Only the first argument is a channel.
     First,
-    /// All.
+    /// All arguments are channels.
     All,
-    /// All, and they are patterns. A rule must have the same pattern.
+    /// All arguments are channel patterns, each of which must appear literally in an ACL rule.
     Patterns,
 }
 
 impl Channels {
-    /// Their numbers, in a request of `count` arguments.
+    /// Returns the indexes of the channel arguments in a request with `count` arguments.
     pub fn positions(self, count: usize) -> std::ops::Range<usize> {
         match self {
             Channels::None => 0..0,
@@ -114,23 +123,23 @@ impl Channels {
 /// The documentation of a command.
 #[derive(Clone, Copy, Debug)]
 pub struct Docs {
-    /// The group that Redis' documentation lists it in. The registry sets it.
+    /// The command's group in the Redis documentation, assigned by the registry.
     pub group: &'static str,
-    /// One line on what it does.
+    /// A one-line description of the command.
     pub summary: &'static str,
-    /// The version of Redis that introduced it.
+    /// The Redis version that introduced the command.
     pub since: &'static str,
-    /// How its time grows.
+    /// The command's time complexity.
     pub complexity: &'static str,
-    /// The version that deprecated it, and what replaces it.
+    /// The version that deprecated the command, and its replacement.
     pub deprecated: Option<(&'static str, &'static str)>,
-    /// Its arguments.
+    /// The documentation of the command's arguments.
     pub arguments: &'static [Argument],
 }
 
 impl Spec {
-    /// A command without arguments, keys, flags and documentation so far. A subcommand is named
-    /// with its container: `config|get`.
+    /// Creates a spec with no arguments, keys, flags or documentation. A subcommand's name must
+    /// include its container, as in `config|get`.
     pub const fn new(full_name: &'static str) -> Spec {
         Spec {
             id: CommandId::UNKNOWN,
@@ -169,7 +178,7 @@ impl Spec {
         }
     }
 
-    /// Whether a request of `count` arguments, names included, fits the arity.
+    /// Returns whether `count` arguments, including the command name, satisfy the arity.
     pub const fn accepts(&self, count: usize) -> bool {
         let wanted = self.arity.unsigned_abs() as usize;
         if self.arity < 0 { count >= wanted } else { count == wanted }
@@ -181,28 +190,28 @@ impl Spec {
         self.properties.contains(property)
     }
 
-    /// Whether this is a subcommand.
+    /// Returns whether this is a subcommand, such as `config|get`.
     pub const fn is_subcommand(&self) -> bool {
         self.name.len() < self.full_name.len()
     }
 
-    /// Whether it runs a script that may write.
+    /// Returns whether the command runs a script that may write.
     pub const fn runs_script(&self) -> bool {
         self.is_script() && !self.flags.contains(Flags::READONLY)
     }
 
-    /// Whether it is `EVAL`, `FCALL`, or one of their variants.
+    /// Returns whether the command is `EVAL`, `FCALL` or one of their variants.
     pub const fn is_script(&self) -> bool {
         self.categories.contains(Categories::SCRIPTING) && !self.key_specs.is_empty()
     }
 
-    /// Whether it may change data.
+    /// Returns whether the command may modify data.
     pub const fn may_write(&self) -> bool {
         self.flags.contains(Flags::WRITE) || self.runs_script()
     }
 
-    /// Returns how much of the reserve its writes may use on a full disk. Whatever Redis allows above
-    /// `maxmemory` may use some.
+    /// Returns how much of the reserved disk space the command may use when the disk is full. Any
+    /// command that Redis allows above `maxmemory` may use some of it.
     #[inline]
     pub const fn claim(&self) -> Claim {
         if self.flags.contains(Flags::DENYOOM) {
@@ -214,30 +223,32 @@ impl Spec {
         }
     }
 
-    /// Whether it writes without naming keys, as `FLUSHALL` does.
+    /// Returns whether the command writes without naming keys, as `FLUSHALL` does.
     pub const fn writes_all_keys(&self) -> bool {
         self.flags.contains(Flags::WRITE) && self.key_specs.is_empty()
     }
 
-    /// Whether it may wait until one of its keys is written.
+    /// Returns whether the command may block until one of its keys is written.
     pub const fn waits_for_keys(&self) -> bool {
         self.flags.contains(Flags::BLOCKING) && !self.key_specs.is_empty()
     }
 
-    /// Whether it must lock its queue: it may write, or it watches keys or waits for them.
+    /// Returns whether the command must lock its write queue, because it may write, watch keys or
+    /// block on them.
     pub fn needs_lock(&self) -> bool {
         self.may_write()
             || self.waits_for_keys()
             || matches!(self.special, Special::Exec | Special::Watch)
     }
 
-    /// Whether it changes the session of its client, which only the node of that client can do.
+    /// Returns whether the command changes the client's session, and must therefore run on the node
+    /// that the client is connected to.
     pub fn changes_session(&self) -> bool {
         self.has(Properties::CHANGES_SESSION)
     }
 
-    /// Whether a node may forward the command to another node: it is about keys, belongs to a
-    /// transaction, or does the same on every node.
+    /// Returns whether the command may be forwarded to another node. That is the case if it
+    /// operates on keys, controls a transaction, or behaves identically on every node.
     pub fn is_forwardable(&self) -> bool {
         let about_data = Categories::KEYSPACE.with(Categories::TRANSACTION);
         !self.key_specs.is_empty()
@@ -245,8 +256,8 @@ impl Spec {
             || self.is_same_everywhere
     }
 
-    /// Refuses a command that a file, a backup or the source of a replica may not run, such as
-    /// `ACL SETUSER`. The error is the reply.
+    /// Checks that the command may be replayed from a file, a backup or a replication stream.
+    /// Commands such as `ACL SETUSER` are rejected with the error reply to send.
     pub fn check_replayable(&self) -> Result<(), String> {
         let name = self.full_name;
         let changes_data =
@@ -258,7 +269,7 @@ impl Spec {
     }
 }
 
-/// What follows `|`, or all.
+/// Returns the part of `full_name` after `|`, or the whole name if it has none.
 const fn last_word(full_name: &'static str) -> &'static str {
     let bytes = full_name.as_bytes();
     let mut index = 0;

@@ -5,7 +5,7 @@
 /// A rule that may apply to further commands belongs in [`Properties`](super::Properties) instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Special {
-    /// Any other command.
+    /// A command that needs no special handling.
     None,
     Auth,
     ClientPause,

@@ -1,4 +1,4 @@
-//! Adds items to a filter, and asks for them.
+//! Commands that add items to a Bloom filter and test for their membership.
 
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -58,7 +58,8 @@ pub(super) fn mexists(
     Ok(())
 }
 
-/// As in Redis, a key of another type has no items.
+/// Tests whether each item may be in the filter. As in Redis, a key of another type is treated as
+/// an empty filter.
 fn find_all(
     cx: &mut Context<'_, '_>,
     key: &[u8],
@@ -73,7 +74,7 @@ fn find_all(
     }
 }
 
-/// The outcome for each item, up to the first one that finds the filter full.
+/// Inserts items and returns the outcome for each, stopping as soon as the filter is full.
 fn insert_all(
     cx: &mut Context<'_, '_>,
     key: &[u8],
@@ -89,7 +90,8 @@ fn insert_all(
     for item in items.iter() {
         let outcome = filter.insert(&mut value, item)?;
         if outcome == Insertion::Full {
-            // The primary has refused the same item, so nothing is lost.
+            // A replayed command reports no error, because the primary rejected the same item and
+            // nothing is lost.
             outcomes.push(if value.is_replayed() { Insertion::Present } else { outcome });
             break;
         }
@@ -104,7 +106,8 @@ fn insert_all(
     Ok(outcomes)
 }
 
-/// The command for replicas, without its items. It names all parameters, as a Redis may have other defaults.
+/// Builds the command that replicates an insertion, without its items. A new filter's parameters
+/// are all spelled out, because a Redis replica may have different defaults.
 fn addition(key: &[u8], created: Option<Parameters>) -> Command {
     let Some(it) = created else { return cmd("BF.MADD").arg(key) };
     let insert = cmd("BF.INSERT").arg(key).arg("CAPACITY").number(it.capacity);

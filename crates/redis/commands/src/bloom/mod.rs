@@ -1,4 +1,5 @@
-//! Bloom filters: sets that cannot list their items, and may report an item that was never added.
+//! Commands for Bloom filters, which are probabilistic sets that cannot list their items and may
+//! report false positives.
 
 mod items;
 mod options;

@@ -1,7 +1,7 @@
-//! The options of `BF.RESERVE` and `BF.INSERT`.
+//! Parses the options of `BF.RESERVE` and `BF.INSERT`.
 //!
-//! Redis passes these commands to its replicas unchanged. So this parser accepts all that
-//! Redis accepts: unknown words in `BF.RESERVE`, and abbreviations in `BF.INSERT`.
+//! Redis propagates these commands to its replicas unchanged, so this parser must accept everything
+//! that Redis does, including unknown arguments in `BF.RESERVE` and abbreviations in `BF.INSERT`.
 
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_resp::Args;
@@ -9,7 +9,7 @@ use aryavarth_types::bloom::Parameters;
 use aryavarth_types::integer::parse_i64;
 use aryavarth_types::score;
 
-/// A higher error rate is lowered to this one.
+/// Maximum false positive rate of a filter. Higher requested rates are clamped to this value.
 const MAX_ERROR_RATE: f64 = 0.25;
 
 fn error_rate(number: f64) -> Option<f64> {
@@ -24,7 +24,7 @@ fn expansion(number: i64) -> Option<u32> {
     (0..=1 << 15).contains(&number).then_some(number as u32)
 }
 
-/// `BF.RESERVE key error_rate capacity [EXPANSION expansion] [NONSCALING]`
+/// Parses `BF.RESERVE key error_rate capacity [EXPANSION expansion] [NONSCALING]`.
 pub(super) fn of_reserve(args: Args<'_>) -> Result<Parameters, CommandError> {
     if args.len() > 7 {
         return Err(CommandError::WrongArguments("bf.reserve"));
@@ -54,8 +54,8 @@ fn reservation(args: Args<'_>) -> Result<Parameters, &'static str> {
     Ok(parameters)
 }
 
-/// `BF.INSERT key [option …] ITEMS item …`: the parameters for a missing key, unless there is `NOCREATE`,
-/// and the items.
+/// Parses `BF.INSERT key [option …] ITEMS item …`. Returns the parameters for creating the filter,
+/// or `None` with `NOCREATE`, and the items.
 pub(super) fn of_insert(args: Args<'_>) -> Result<(Option<Parameters>, Args<'_>), CommandError> {
     const INCOMPLETE: CommandError = CommandError::WrongArguments("bf.insert");
     let mut parameters = Parameters::default();

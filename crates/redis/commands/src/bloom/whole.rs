@@ -1,6 +1,7 @@
-//! Creates, describes and copies a filter.
+//! Commands that create, inspect, dump and load a whole Bloom filter.
 //!
-//! The cursor of `BF.SCANDUMP` is 0 for the state, and otherwise one more than a position in the body.
+//! A `BF.SCANDUMP` cursor of 0 refers to the filter's metadata. Any other cursor is a byte offset
+//! into its body, plus one.
 
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -11,7 +12,7 @@ use aryavarth_types::module::{Body, DataType};
 
 use super::{NOT_FOUND, TOO_LARGE, options};
 
-/// Maximum length of a piece of `BF.SCANDUMP`, in bytes.
+/// Maximum length of a chunk returned by `BF.SCANDUMP`, in bytes.
 const PIECE: usize = 16 << 20;
 
 const BAD_DATA: CommandError = CommandError::text("ERR received bad data");
@@ -109,7 +110,8 @@ pub(super) fn scandump(
     Ok(())
 }
 
-/// `BF.LOADCHUNK key iterator data`, with the cursor that came with the piece.
+/// `BF.LOADCHUNK key iterator data`, where `iterator` is the cursor that `BF.SCANDUMP` returned
+/// with the chunk.
 pub(super) fn loadchunk(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
@@ -136,7 +138,8 @@ pub(super) fn loadchunk(
     Ok(())
 }
 
-/// The position in the body of a piece of `length` bytes, which must be within one layer.
+/// Returns the offset in the filter's body at which a dumped chunk of `length` bytes starts. The
+/// chunk must not span layers.
 fn start_of_piece(filter: &Bloom, cursor: i64, length: usize) -> Result<usize, CommandError> {
     let cursor = usize::try_from(cursor).ok().filter(|it| *it >= length.max(1)).ok_or(BAD_DATA)?;
     match cursor.checked_sub(length + 1).and_then(|at| filter.rest_of_layer(at)) {

@@ -1,4 +1,4 @@
-//! `DUMP` and `RESTORE`: values in the form in which Redis exchanges them.
+//! `DUMP` and `RESTORE`, which exchange values in Redis's serialization format.
 
 use aryavarth::UnixMillis;
 use aryavarth_acl::spec::arg;
@@ -48,14 +48,15 @@ fn dump(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     cx.key(&args[1]).show_dump(reply)
 }
 
-/// What the options of `RESTORE` ask for.
+/// The parsed options of `RESTORE`.
 struct Options {
     if_taken: IfTaken,
     base: Base,
 }
 
-/// `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`: the last two
-/// are checked, and forgotten.
+/// `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`
+///
+/// `IDLETIME` and `FREQ` are validated but otherwise ignored.
 fn restore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let options = parse(args)?;
     cx.key(&args[1]).restore(&args[3], options.if_taken, |now| {

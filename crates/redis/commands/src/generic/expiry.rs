@@ -1,7 +1,8 @@
-//! Deadlines of keys: `EXPIRE PEXPIRE EXPIREAT PEXPIREAT TTL PTTL EXPIRETIME PEXPIRETIME PERSIST`.
+//! Key expiration commands: `EXPIRE`, `EXPIREAT`, `TTL`, `EXPIRETIME`, their millisecond variants,
+//! and `PERSIST`.
 //!
-//! A deadline that has passed removes the key at once. A new deadline is written together with the
-//! value, but the store does not write a long value again.
+//! A deadline in the past removes the key immediately. A new deadline is stored together with the
+//! value, but the store avoids rewriting a long value for it.
 
 use aryavarth::UnixMillis;
 use aryavarth_acl::spec::arg::{self, Argument};
@@ -111,9 +112,10 @@ fn set_expiry(
     Ok(())
 }
 
-/// Returns whether the key still exists.
+/// Sets a key's deadline, or removes the key if the deadline has passed. Returns `false` if the key
+/// was not found.
 fn set_deadline(cx: &mut Context<'_, '_>, key: &[u8], deadline: i64) -> Result<bool, CommandError> {
-    // A deadline before 1970 has passed, too.
+    // Clamp negative timestamps to 0, which is also in the past.
     let deadline = UnixMillis(deadline.max(0).unsigned_abs());
     if deadline <= cx.now() {
         cx.remove(key);
@@ -142,7 +144,8 @@ fn pexpiretime(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     show_expiry(cx, args, reply, |at, now| time_to_live::time_of_day(at, now, Unit::Milliseconds))
 }
 
-/// Replies with the deadline of a key: -1 if it never expires, -2 if there is no such key.
+/// Replies with a key's deadline as converted by `show`, with -1 if it never expires, or with -2 if
+/// it does not exist.
 fn show_expiry(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,

@@ -1,4 +1,4 @@
-//! `DEL UNLINK EXISTS TYPE`: whether keys exist, and of which type; removes keys.
+//! `DEL`, `UNLINK`, `EXISTS` and `TYPE`, which remove keys or report their existence and type.
 
 use aryavarth_acl::spec::{Special, arg};
 use aryavarth_keyspace::Context;
@@ -53,11 +53,12 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arguments(&[arg::KEY]),
 ];
 
-/// `DEL key [key …]`, `UNLINK key [key …]`: nothing here takes long to free, so they are the same.
+/// `DEL key [key …]` and `UNLINK key [key …]`, which are identical because removing a key is always
+/// fast.
 fn del(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let mut keys = vec![&args[1]];
     if args.len() > 2 {
-        // Also checks that all records can be read, before the first key is removed.
+        // Looking up every key first also verifies that all are readable before any is removed.
         keys = DistinctKeys::of(args.iter().skip(1)).keys;
         let mut existing = Vec::with_capacity(keys.len());
         for key in keys {
@@ -79,7 +80,7 @@ fn del(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
     Ok(())
 }
 
-/// `EXISTS key [key …]`, `TOUCH key [key …]`: a key that is given twice counts twice.
+/// `EXISTS key [key …]` and `TOUCH key [key …]`. A key that is given twice is counted twice.
 pub(crate) fn exists(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
@@ -89,7 +90,7 @@ pub(crate) fn exists(
         reply.integer(i64::from(cx.exists(&args[1])?));
         return Ok(());
     }
-    // Of a key that is renamed meanwhile, exactly one name must exist.
+    // Read a consistent view, so that a concurrently renamed key is found under exactly one name.
     cx.see_uncommitted();
     let DistinctKeys { keys, places } = DistinctKeys::of(args.iter().skip(1));
     let mut exist = Vec::with_capacity(keys.len());

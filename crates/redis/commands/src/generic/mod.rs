@@ -1,4 +1,4 @@
-//! Commands for keys of any type, and for all keys.
+//! Commands that work on keys of any type or on the whole keyspace.
 
 pub(super) mod dump;
 pub(super) mod expiry;

@@ -1,4 +1,5 @@
-//! `TOUCH` and `OBJECT`. The last use and the frequency of uses are known while keys are evicted by them.
+//! `TOUCH` and `OBJECT`. A key's idle time and access frequency are available only while the
+//! eviction policy tracks them.
 
 use aryavarth_acl::spec::{Properties, Special, arg};
 use aryavarth_keyspace::Context;
@@ -68,14 +69,16 @@ const fn inspecting(name: &'static str, run: Handler) -> Command {
         .arguments(&[arg::KEY])
 }
 
-/// `OBJECT ENCODING key`: the encoding that Redis would choose for a new value, for clients and
-/// tools that ask. All values are stored alike here.
+/// `OBJECT ENCODING key`
+///
+/// Reports the encoding that Redis would choose for the value. This exists for compatibility, and
+/// does not describe how the value is stored here.
 fn encoding(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     reply.bulk_or_null(cx.key(&args[2]).encoding()?.map(str::as_bytes));
     Ok(())
 }
 
-/// `OBJECT FREQ key`: the logarithmic counter of uses, with an LFU policy.
+/// `OBJECT FREQ key`, which returns the key's logarithmic access counter under an LFU policy.
 fn freq(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     if !cx.exists(&args[2])? {
         reply.null();
@@ -92,8 +95,10 @@ fn freq(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     Ok(())
 }
 
-/// `OBJECT IDLETIME key`: the seconds since the last use. Without eviction always 0, as no times are
-/// recorded. A tool that deletes idle keys therefore deletes none.
+/// `OBJECT IDLETIME key`
+///
+/// Returns the seconds since the key was last accessed. Without eviction, access times are not
+/// tracked and the reply is always 0, so a tool that deletes idle keys will delete none.
 fn idle_time(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let Some(idle) = cx.key(&args[2]).idle_time()? else {
         reply.null();
@@ -110,7 +115,8 @@ fn idle_time(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     Ok(())
 }
 
-/// `OBJECT REFCOUNT key`: always 1, no value is shared.
+/// `OBJECT REFCOUNT key`, which always returns 1 for an existing key because values are never
+/// shared.
 fn ref_count(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     if cx.exists(&args[2])? {
         reply.integer(1)

@@ -1,4 +1,4 @@
-//! `RANDOMKEY`. All keys have the same chance.
+//! `RANDOMKEY`, which selects a key uniformly at random.
 
 use aryavarth_acl::spec::{Properties, Special};
 use aryavarth_keyspace::Context;

@@ -1,5 +1,5 @@
-//! Values that move to another key or database, or are copied: `RENAME RENAMENX MOVE COPY`. The
-//! deadline goes with them.
+//! `RENAME`, `RENAMENX`, `MOVE` and `COPY`, which move or copy a value, with its expiration time,
+//! to another key or database.
 
 use crate::database;
 use aryavarth_acl::spec::{Special, arg};

@@ -1,13 +1,14 @@
 //! `KEYS` and `SCAN`.
 //!
-//! A cursor of `SCAN` is the number of a [`ScanPosition`]. A key that exists from the first call to
-//! the last is returned at least once. In a transaction, the call with cursor 0 returns uncommitted
-//! keys, and no call returns keys that the transaction has removed. In a cluster, the keys are
-//! those of the command's [`Scope`].
+//! A `SCAN` cursor encodes a [`ScanPosition`]. A key that exists throughout a scan is returned at
+//! least once. Inside a transaction, the call with cursor 0 also returns uncommitted keys, and no
+//! call returns keys that the transaction has removed. In a cluster, a scan covers the command's
+//! [`Scope`].
 //!
-//! Each store has its own order of keys. So on a replicated server, where a client may reach another
-//! node at any time, a cursor also names its node. In a sharded cluster it names the shards of its scan,
-//! which must not continue without one of them.
+//! Each store orders its keys differently, so a cursor also carries a tag. On a replicated server,
+//! where a client may reach another node at any time, the tag identifies the node. In a sharded
+//! cluster, it identifies the set of shards, so that a scan cannot silently continue without one of
+//! them.
 
 use aryavarth::ScanPosition;
 use aryavarth_acl::spec::{Properties, Special, arg};
@@ -55,7 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ]),
 ];
 
-/// The default of `COUNT`, as in Redis.
+/// The default value of the `COUNT` option, as in Redis.
 const DEFAULT_COUNT: usize = 10;
 
 const MARKS: u64 = u16::MAX as u64;
@@ -82,17 +83,17 @@ fn scan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     all_keys::show_page(cx, scope, asked, reply)
 }
 
-/// The part of a cursor that names this node or its shards; 0 on a single server.
+/// Returns the cursor tag that identifies this node or its shards, or 0 on a standalone server.
 fn mark(cx: &Context<'_, '_>, scope: &Scope) -> u64 {
     if cx.caller.flags.part().is_some() {
-        // The node that asks adds its own mark.
+        // The node that forwarded this request adds its own tag to the cursor.
         return 0;
     }
     let named = cx.replicated_node().map(|node| node.0).or_else(|| scope.fingerprint());
     named.map_or(0, |number| number % MARKS + 1)
 }
 
-/// Where the scan with this cursor continues.
+/// Returns the position at which a scan resumes for the given cursor.
 fn position(cx: &Context<'_, '_>, cursor: u64, mark: u64) -> Result<ScanPosition, CommandError> {
     if mark == 0 || cursor >> POSITION_BITS == mark {
         // A cursor from another server may be past the end.
@@ -101,9 +102,10 @@ fn position(cx: &Context<'_, '_>, cursor: u64, mark: u64) -> Result<ScanPosition
     }
     match cx.caller.reads {
         _ if cursor != 0 && cx.is_sharded() => Err(CURSOR_OF_OTHER_SHARDS),
-        // A client that alternates between followers would begin again for ever.
+        // Fail instead of restarting, because a client that alternates between followers would
+        // never finish.
         ReadFrom::Replicas { .. } if cursor != 0 => Err(CURSOR_OF_OTHER_NODE),
-        // After a change of the leader, the scan begins again. It may return a key twice anyway.
+        // Restart the scan after a failover, which is safe because `SCAN` may return duplicates.
         _ => Ok(ScanPosition::START),
     }
 }

@@ -1,4 +1,5 @@
-//! `SORT`: the elements of a list, a set or a sorted set, or values that they lead to.
+//! `SORT`, which orders the elements of a list, set or sorted set. Patterns can look up the sort
+//! weights and the returned values in other keys.
 //!
 //! ```text
 //!  SORT ids BY weight_* GET name_* GET data_*->city
@@ -64,7 +65,8 @@ const GET: Argument =
     arg::key_pattern("pattern", 1).token("GET").optional().multiple().repeat_token();
 const ALPHA: Argument = arg::token("sorting", "ALPHA").optional();
 
-/// The number of the key that `SORT` stores its result in. The last `STORE` counts.
+/// Returns the argument index of the `STORE` destination key. If the option is repeated, the last
+/// one wins.
 fn target(args: &dyn Arguments) -> Option<usize> {
     let mut number = 2;
     let mut found = None;
@@ -90,7 +92,7 @@ enum Order {
     Descending,
 }
 
-/// How elements are compared.
+/// Whether elements are compared numerically or lexicographically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Comparison {
     Numbers,
@@ -101,7 +103,7 @@ struct Options<'a> {
     by: Option<&'a [u8]>,
     get: Vec<&'a [u8]>,
     offset: i64,
-    /// All if negative.
+    /// Maximum number of elements to return, or no limit if negative.
     count: i64,
     order: Order,
     comparison: Comparison,
@@ -117,7 +119,8 @@ impl<'a> Options<'a> {
             count: -1,
             order: Order::Ascending,
             comparison: Comparison::Numbers,
-            // The key that was found for the permissions.
+            // Use the same lookup as the permission check, so that both agree on the destination
+            // key.
             target: target(&args).and_then(|number| args.get(number)),
         };
         let mut number = 2;
@@ -153,7 +156,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// The places of the wanted elements among those in order.
+    /// Returns the index range that `LIMIT` selects from `length` sorted elements.
     fn places(&self, length: usize) -> Range<usize> {
         let start = usize::try_from(self.offset).unwrap_or(0).min(length);
         let count = usize::try_from(self.count).unwrap_or(usize::MAX);
@@ -161,7 +164,8 @@ impl<'a> Options<'a> {
     }
 }
 
-/// Refuses options that read any key. In a cluster, these keys may be on other nodes.
+/// Checks that an option which can read arbitrary keys is allowed. It needs read permission for all
+/// keys, and is rejected in a sharded cluster, where the keys may be on other nodes.
 fn expect_access(cx: &Context<'_, '_>, args: Args<'_>, option: &str) -> CommandResult {
     let reason = if cx.is_sharded() {
         "in Cluster mode."
@@ -173,8 +177,8 @@ fn expect_access(cx: &Context<'_, '_>, args: Args<'_>, option: &str) -> CommandR
     Err(CommandError::new(format!("ERR {option} option of SORT denied {reason}")))
 }
 
-/// The string that a pattern leads to: the element takes the place of the first `*`. Behind `->`
-/// stands a field of a hash. `#` is the element itself.
+/// Resolves a `BY` or `GET` pattern by substituting `element` for the first `*` and reading that
+/// key. A `->` suffix names a hash field, and `#` yields the element itself.
 fn follow(
     cx: &mut Context<'_, '_>,
     pattern: &[u8],
@@ -202,7 +206,7 @@ fn follow(
     cx.hash(&key).get(field, |value| value.map(<[u8]>::to_vec))
 }
 
-/// Sorts elements.
+/// Sorts elements by their own values, or by the weights that the `by` pattern looks up.
 fn sort_elements(
     cx: &mut Context<'_, '_>,
     elements: Vec<Vec<u8>>,
@@ -231,7 +235,7 @@ fn sort_elements(
         // An element without a weight counts as 0.
         let number = weight.map_or(Some(0.0), |weight| score::parse_weight(&weight));
         let Some(number) = number else { return Err(error) };
-        // Numbers are compared, so 0 and -0 are the same.
+        // Adding 0.0 normalizes -0 to 0, so that the two compare equal.
         numbered.push((number + 0.0, element));
     }
     numbered.sort_by(|(one, element), (other, other_element)| {
@@ -240,7 +244,7 @@ fn sort_elements(
     Ok(numbered.into_iter().map(|(_, element)| element).collect())
 }
 
-/// The elements that the options select, in order.
+/// Returns the elements at `key`, ordered and limited according to `options`.
 fn select(
     cx: &mut Context<'_, '_>,
     key: &[u8],
@@ -258,7 +262,8 @@ fn select(
     if !is_constant {
         elements = sort_elements(cx, elements, options.by, options)?;
     } else if is_plain_set && (options.target.is_some() || cx.mode == Mode::Transaction) {
-        // A set has no order, but what is stored or returned to a script must have one.
+        // A set is unordered, so sort it to make a stored result or a script's result
+        // deterministic.
         elements.sort_unstable();
         if options.order == Order::Descending {
             elements.reverse();
@@ -299,7 +304,8 @@ fn sort(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     Ok(())
 }
 
-/// Stores elements, or the values that they lead to, as a list. Replies with its length.
+/// Stores the elements, or the results of their `GET` patterns, as a list and replies with its
+/// length.
 fn store(
     cx: &mut Context<'_, '_>,
     key: &[u8],
@@ -313,7 +319,7 @@ fn store(
         for pattern in patterns {
             let value = follow(cx, pattern, element)?.unwrap_or_default();
             bytes += value.len();
-            // Many elements may lead to the same long value.
+            // Bound the total size, because many elements may resolve to the same long value.
             if bytes > MAX_VALUE_LENGTH {
                 return Err(TOO_MUCH);
             }

@@ -1,4 +1,4 @@
-//! Geospatial indexes: sorted sets whose scores stand for points.
+//! Geospatial commands, which operate on sorted sets whose scores encode coordinates.
 //!
 //! ```text
 //!  points   adds members with their points, and shows them
@@ -18,7 +18,7 @@ use aryavarth_resp::Reply;
 use aryavarth_types::geo::{Point, Unit};
 use aryavarth_types::score;
 
-/// Arguments that several commands have.
+/// The distance unit argument, which several geospatial commands share.
 const UNIT: Argument = arg::one_of(
     "unit",
     &[arg::token("m", "M"), arg::token("km", "KM"), arg::token("ft", "FT"), arg::token("mi", "MI")],

@@ -1,4 +1,4 @@
-//! Members with their points: `GEOADD GEOPOS GEODIST GEOHASH`.
+//! Commands that add and look up individual locations: `GEOADD`, `GEOPOS`, `GEODIST` and `GEOHASH`.
 
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
@@ -85,7 +85,7 @@ fn geoadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     put(cx, &args[1], &pairs, Condition { presence, ..Condition::default() }, answer, reply)
 }
 
-/// The points of members; `None` for those that are missing.
+/// Returns the coordinates of each member, or `None` for members that do not exist.
 fn points(
     cx: &mut Context<'_, '_>,
     key: &[u8],

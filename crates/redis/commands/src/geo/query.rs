@@ -1,4 +1,4 @@
-//! The common part of all searches: options, order and replies.
+//! Option parsing, result ordering and replies shared by all geospatial searches.
 
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
@@ -20,15 +20,15 @@ enum Order {
     Descending,
 }
 
-/// The scores of a stored result.
+/// Whether a stored search result uses coordinates or distances as its scores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stored {
     Points,
     Distances,
 }
 
-/// The number of the key that `GEORADIUS` stores its result in, and the scores there. The last
-/// `STORE` or `STOREDIST` counts. The options begin at argument `from`.
+/// Finds the last `STORE` or `STOREDIST` option of `GEORADIUS`, searching from argument `from`.
+/// Returns the index of its key and the kind of scores to store.
 pub(super) fn target(args: &dyn Arguments, from: usize) -> Option<(usize, Stored)> {
     let mut number = from;
     let mut found = None;
@@ -45,7 +45,7 @@ pub(super) fn target(args: &dyn Arguments, from: usize) -> Option<(usize, Stored
     found
 }
 
-/// The command that the options belong to.
+/// The geospatial command being parsed, which determines the allowed options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Taker {
     Radius,
@@ -60,17 +60,17 @@ impl Taker {
     }
 }
 
-/// How the center was given.
+/// Whether the center of a search was given as a member or as coordinates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Origin {
     Member,
     Point,
 }
 
-/// A search.
+/// The parsed options of a geospatial search.
 pub(super) struct Query<'a> {
     taker: Taker,
-    /// The name of the command, as the client has written it.
+    /// The command name exactly as the client sent it, for error messages.
     name: &'a [u8],
     center: Option<(Origin, Point)>,
     shape: Option<Shape>,
@@ -78,7 +78,7 @@ pub(super) struct Query<'a> {
     unit: Unit,
     order: Option<Order>,
     count: Option<usize>,
-    /// `ANY`: returns the first members found, instead of the nearest ones.
+    /// Whether `ANY` was given, which returns the first members found instead of the nearest ones.
     is_any: bool,
     has_distances: bool,
     has_hashes: bool,
@@ -88,7 +88,7 @@ pub(super) struct Query<'a> {
 }
 
 impl<'a> Query<'a> {
-    /// A search without options so far. `args` begin with the name of the command.
+    /// Creates a query with default options. `args` must start with the command name.
     pub(super) fn new(taker: Taker, args: Args<'a>) -> Query<'a> {
         Query {
             taker,
@@ -107,7 +107,7 @@ impl<'a> Query<'a> {
         }
     }
 
-    /// Stores the result in `key`.
+    /// Sets the key in which the search result is stored.
     pub(super) fn store_in(&mut self, key: Option<&'a [u8]>) {
         self.target = key;
     }
@@ -152,7 +152,7 @@ impl<'a> Query<'a> {
         Ok(())
     }
 
-    /// Parses the options.
+    /// Parses the search options and checks that they are compatible.
     pub(super) fn parse(&mut self, args: Args<'a>, set: Option<&SortedSet>) -> CommandResult {
         if self.taker == Taker::Radius
             && let Some((number, stored)) = target(&args, 0)
@@ -170,7 +170,8 @@ impl<'a> Query<'a> {
         self.check()
     }
 
-    /// Whether the first word is an option without a value.
+    /// Applies the first argument if it is an option that takes no value, and returns whether it
+    /// was.
     fn parse_flag(&mut self, args: Args<'a>) -> bool {
         if args.is(0, "WITHDIST") {
             self.has_distances = true;
@@ -192,7 +193,7 @@ impl<'a> Query<'a> {
         true
     }
 
-    /// Parses an option with its values. Returns how many words it has.
+    /// Parses one option and its values, and returns the number of arguments consumed.
     fn parse_option(
         &mut self,
         args: Args<'a>,
@@ -207,7 +208,7 @@ impl<'a> Query<'a> {
             return Ok(2);
         }
         if taker == Taker::Radius && (has("STORE", 1) || has("STOREDIST", 1)) {
-            // `parse` has set the key.
+            // Skip the option, because `parse` has already recorded the destination key.
             return Ok(2);
         }
         if !taker.is_search() {
@@ -232,7 +233,7 @@ impl<'a> Query<'a> {
         Err(CommandError::Syntax)
     }
 
-    /// Checks that the options fit together.
+    /// Checks that the options are complete and compatible with each other.
     fn check(&self) -> CommandResult {
         let name = String::from_utf8_lossy(self.name);
         let shows_more = self.has_distances || self.has_hashes || self.has_points;
@@ -290,7 +291,7 @@ impl<'a> Query<'a> {
         replace(cx, target, &stored, event, reply)
     }
 
-    /// Number of members after which the search ends.
+    /// Returns the number of matches after which the search can stop early.
     fn enough(&self) -> usize {
         self.count.filter(|_| self.is_any).unwrap_or(usize::MAX)
     }
@@ -298,7 +299,7 @@ impl<'a> Query<'a> {
     fn find<'s>(&self, set: &'s SortedSet, area: &Area) -> Vec<Found<'s>> {
         let count = self.count.unwrap_or(usize::MAX);
         let mut found = search(set, area, self.enough());
-        // Without an order, a count asks for the nearest members.
+        // `COUNT` without `ANY` or an explicit order selects the nearest members.
         let is_nearest = self.count.is_some() && !self.is_any;
         match self.order.or(is_nearest.then_some(Order::Ascending)) {
             None => {}

@@ -1,4 +1,4 @@
-//! `GEORADIUS` and `GEORADIUSBYMEMBER`, which newer commands replace.
+//! The deprecated `GEORADIUS` and `GEORADIUSBYMEMBER` commands, which `GEOSEARCH` supersedes.
 
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
@@ -115,7 +115,8 @@ const COUNT_WITH_LATER_ANY: Argument = arg::block(
 )
 .optional();
 
-/// The number of the key that the result is stored in, if the option for these scores counts.
+/// Returns the argument index of the destination key, if the effective store option writes the
+/// given kind of `scores`.
 fn stored_in(args: &dyn Arguments, from: usize, scores: Stored) -> Option<usize> {
     target(args, from).filter(|(_, stored)| *stored == scores).map(|(number, _)| number)
 }
@@ -126,7 +127,7 @@ fn georadius(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     around_point(cx, args, Taker::Radius, reply)
 }
 
-/// `GEORADIUS_RO`: as `GEORADIUS`, without `STORE` and `STOREDIST`.
+/// `GEORADIUS_RO`, the read-only variant of `GEORADIUS` without `STORE` and `STOREDIST`.
 fn georadius_ro(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     around_point(cx, args, Taker::ReadOnlyRadius, reply)
 }
@@ -154,7 +155,8 @@ fn georadiusbymember(
     around_member(cx, args, Taker::Radius, reply)
 }
 
-/// `GEORADIUSBYMEMBER_RO`: as `GEORADIUSBYMEMBER`, without `STORE` and `STOREDIST`.
+/// `GEORADIUSBYMEMBER_RO`, the read-only variant of `GEORADIUSBYMEMBER` without `STORE` and
+/// `STOREDIST`.
 fn georadiusbymember_ro(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,

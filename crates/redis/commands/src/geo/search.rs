@@ -58,7 +58,7 @@ const BY: Argument = arg::one_of(
     ],
 );
 
-/// The points at `key`, among them the member that `FROMMEMBER` names.
+/// Opens the geospatial index at `key`, and loads the member that `FROMMEMBER` names.
 fn open(
     cx: &mut Context<'_, '_>,
     key: &[u8],
@@ -78,8 +78,8 @@ fn geosearch(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     query.run(cx, index.as_ref(), reply)
 }
 
-/// `GEOSEARCHSTORE destination source …`, with the options of `GEOSEARCH` except `WITHCOORD` and
-/// its like, and with `STOREDIST`
+/// `GEOSEARCHSTORE destination source …`, which takes `STOREDIST` and the options of `GEOSEARCH`
+/// other than `WITHCOORD`, `WITHDIST` and `WITHHASH`.
 fn geosearchstore(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,

@@ -1,6 +1,6 @@
-//! Deadlines of fields: `HEXPIRE HTTL HPERSIST` and others.
+//! Expiration commands for hash fields, such as `HEXPIRE`, `HTTL` and `HPERSIST`.
 //!
-//! All reply with a number for each field.
+//! Each of them replies with one integer per field.
 
 use aryavarth::UnixMillis;
 use aryavarth_acl::spec::{Properties, arg};
@@ -124,13 +124,13 @@ fn hpexpireat(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     expire(cx, args, (Unit::Milliseconds, Base::Epoch), reply)
 }
 
-/// What `HEXPIRE` does to a field. The numbers are its replies.
+/// The result of `HEXPIRE` for one field. The discriminants are the reply codes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     NoField = NO_FIELD as isize,
     ConditionFailed = 0,
     Changed = 1,
-    /// The deadline has passed.
+    /// The field was removed because the new deadline had already passed.
     Removed = 2,
 }
 
@@ -233,7 +233,7 @@ fn time_of_day(deadline: i64, now: Now) -> i64 {
     time_to_live::time_of_day(deadline, now, Unit::Milliseconds)
 }
 
-/// Rounds up, unlike `TTL` of keys.
+/// Converts milliseconds to seconds, always rounding up, unlike `TTL` for keys.
 fn in_seconds(millis: i64) -> i64 {
     millis.saturating_add(999).div_euclid(1000)
 }
@@ -245,7 +245,7 @@ fn show_deadlines(
     show: fn(i64, Now) -> i64,
 ) -> CommandResult {
     let now = cx.beginning();
-    // The type of the value is checked first.
+    // Defer any parse error, because `WRONGTYPE` takes precedence.
     let names = parse_names(args, 2, NOT_POSITIVE);
     let needed: Vec<&[u8]> = args.iter().skip(2).collect();
     cx.hash(&args[1]).view(Needed::Named(&needed), reply, |fields, reply| {

@@ -1,4 +1,4 @@
-//! The arguments `FIELDS numfields field …`, and the deadlines of fields.
+//! Parses the `FIELDS numfields field …` arguments and the expiration times of hash fields.
 
 use aryavarth::UnixMillis;
 use aryavarth_keyspace::Context;
@@ -8,16 +8,18 @@ use aryavarth_types::hash::LATEST_DEADLINE;
 use aryavarth_types::integer;
 use aryavarth_types::time_to_live::{Base, Expiry, Unit};
 
-/// The error if `numfields` is not positive. `HEXPIRE` and similar commands return another text.
+/// The error for a `numfields` argument that is not positive. The `HEXPIRE` family uses a different
+/// message.
 pub(super) const NOT_POSITIVE: CommandError =
     CommandError::text("ERR Number of fields must be a positive integer");
 pub(super) const NOT_POSITIVE_OF_EXPIRE: CommandError =
     CommandError::text("ERR Parameter `numFields` should be greater than 0");
 
-/// Parses `FIELDS numfields field …` from argument `from` to the end. Returns the names.
+/// Parses `FIELDS numfields field …` from argument `from` to the end, and returns the field names.
 ///
 /// # Errors
-/// `not_positive` if `numfields` is not a positive number. Also if it is not the number of names.
+/// Returns `not_positive` if `numfields` is not a positive number. Also fails if it does not match
+/// the number of names.
 pub(super) fn parse_names(
     args: Args<'_>,
     from: usize,
@@ -43,8 +45,9 @@ pub(super) fn parse_names(
 const OPTIONS: [&str; 12] =
     ["NX", "XX", "GT", "LT", "FNX", "FXX", "EX", "PX", "EXAT", "PXAT", "KEEPTTL", "PERSIST"];
 
-/// The request with the options that follow the fields moved in front of `FIELDS`. `None` if no
-/// option follows them. Redis accepts both orders since 8.6. Each field takes `width` words.
+/// Rewrites a request so that options after the field list come before `FIELDS`, or returns `None`
+/// if there are none. Redis has accepted both orders since 8.6. Each field occupies `width`
+/// arguments.
 pub(super) fn move_options(args: Args<'_>, width: usize) -> Option<OwnedRequest> {
     let start = (2..args.len()).find(|number| args.is(*number, "FIELDS"))?;
     let count = usize::try_from(integer::parse_i64(args.get(start + 1)?)?).ok()?;
@@ -58,10 +61,10 @@ pub(super) fn move_options(args: Args<'_>, width: usize) -> Option<OwnedRequest>
     Some(OwnedRequest::of(first.iter().chain(options.iter()).chain(fields.iter())))
 }
 
-/// Parses the deadline of a field, which may have passed.
+/// Parses the expiration time of a field, which may be in the past.
 ///
 /// # Errors
-/// If it is not a number, negative, or later than Redis can store.
+/// Fails if it is not a number, is negative, or is later than Redis can store.
 pub(super) fn parse_deadline(
     cx: &Context<'_, '_>,
     amount: &[u8],
@@ -72,9 +75,10 @@ pub(super) fn parse_deadline(
         return Err(CommandError::text("ERR invalid expire time, must be >= 0"));
     }
     let deadline = Expiry { amount, unit, base }.of_a_key(cx.beginning());
-    // The clock by which fields expire may be behind the time of day.
+    // The expiry clock may lag behind the wall clock, so the converted deadline can be negative.
     let deadline = deadline.map(|at| at.max(0).unsigned_abs());
-    // That clock may also be ahead, which must not make the latest deadline of a backup fail.
+    // The expiry clock may also run ahead. Clamp for trusted senders, so that a backup with the
+    // maximum deadline can still be restored.
     let deadline = match cx.caller.sender.is_trusted() {
         true => deadline.map(|at| at.min(LATEST_DEADLINE)),
         false => deadline.filter(|at| *at <= LATEST_DEADLINE),

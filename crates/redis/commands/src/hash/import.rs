@@ -1,11 +1,12 @@
-//! `HIMPORT`: creates many hashes with the same fields. The client sends the names only once.
+//! `HIMPORT`, which creates many hashes with the same fields while sending the field names only
+//! once.
 //!
 //! ```text
 //!  HIMPORT PREPARE user name city      the connection remembers the fieldset `user`
 //!  HIMPORT SET u:1 user john pune      u:1 is the hash name=john city=pune
 //! ```
 //!
-//! Scripts cannot use it: a long one runs without the connection of its client.
+//! Scripts cannot use it, because a long-running script has no access to its client's connection.
 
 use aryavarth_acl::spec::{Properties, Special, arg};
 use aryavarth_keyspace::Context;
@@ -79,7 +80,7 @@ fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
         return Err(CommandError::WrongType);
     }
     let fieldset = cx.caller.fieldsets.get(&args[3]).ok_or(UNKNOWN)?;
-    // The names are no part of this request, so its own charge does not cover them.
+    // Charge the memory explicitly, because the field names are not part of this request.
     let fields = fieldset.with_values(args.from(4)).ok_or(WRONG_COUNT)?;
     let bytes = fields.map(|(name, value)| name.len() + value.len()).sum();
     cx.charge_write(bytes)?;

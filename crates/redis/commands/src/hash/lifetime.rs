@@ -1,4 +1,5 @@
-//! `HGETEX HSETEX HGETDEL`: read or set fields, and change their deadlines.
+//! `HGETEX`, `HSETEX` and `HGETDEL`, which read or write hash fields and expire or delete them in
+//! the same step.
 
 use aryavarth::UnixMillis;
 use aryavarth_acl::spec::{Properties, arg};
@@ -63,10 +64,10 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arguments(&[arg::KEY, FIELDS]),
 ];
 
-/// The new deadline of fields.
+/// How a command changes the expiration time of hash fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lifetime {
-    /// Unchanged. A new field never expires.
+    /// Existing deadlines are kept, and new fields never expire.
     Kept,
     Endless,
     Until(UnixMillis),
@@ -93,7 +94,7 @@ fn hgetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     })
 }
 
-/// The new deadline, and the names of the fields.
+/// Parses the arguments of `HGETEX` into the new expiration and the field names.
 fn parse_hgetex<'a>(
     cx: &Context<'_, '_>,
     args: Args<'a>,
@@ -109,7 +110,7 @@ fn parse_hgetex<'a>(
     Ok((lifetime, parse_names(args, first, NOT_POSITIVE)?))
 }
 
-/// Changes the deadline of a field. Returns the event, if there is a change.
+/// Applies a new expiration to a field, and returns the keyspace event if anything changed.
 fn change(
     fields: &mut NamedFields,
     name: &[u8],
@@ -147,12 +148,12 @@ fn hgetdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
     })
 }
 
-/// When `HSETEX` sets fields.
+/// The condition under which `HSETEX` sets its fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Condition {
-    /// `FNX`: if the hash has none of them.
+    /// Set the fields only if none of them exists (`FNX`).
     AllAbsent,
-    /// `FXX`: if the hash has all of them.
+    /// Set the fields only if all of them exist (`FXX`).
     AllPresent,
 }
 
@@ -166,13 +167,13 @@ impl Condition {
     }
 }
 
-/// The arguments of `HSETEX` behind the key.
+/// The parsed arguments of `HSETEX` that follow the key.
 struct SetOptions<'a> {
     /// Whether the key must exist (`XX`), or must not (`NX`).
     needs_key: Option<bool>,
     condition: Option<Condition>,
     lifetime: Lifetime,
-    /// Names and values in turn.
+    /// The fields to set, as alternating names and values.
     fields: Args<'a>,
 }
 

@@ -1,4 +1,4 @@
-//! Hashes: keys with fields, which may expire one by one.
+//! Commands for hashes, whose fields can expire individually.
 //!
 //! ```text
 //!  read     one field, several, or all
@@ -9,7 +9,7 @@
 //!  fields   the arguments `FIELDS numfields field …`, and the deadlines of fields
 //! ```
 //!
-//! Expired fields are invisible.
+//! Expired fields are invisible to all commands.
 
 pub(super) mod expiry;
 mod fields;
@@ -26,7 +26,8 @@ const FIELDS: Argument =
     arg::block("fields", &[arg::integer("numfields"), arg::string("field").multiple()])
         .token("FIELDS");
 
-/// Returns parsed arguments. As in Redis, `WRONGTYPE` precedes their error.
+/// Returns `parsed`, except that a `WRONGTYPE` error for `key` takes precedence over a parse error,
+/// as in Redis.
 fn after_type<T>(
     cx: &mut Context<'_, '_>,
     key: &[u8],

@@ -1,4 +1,4 @@
-//! Reads hashes: `HGET HMGET HGETALL HKEYS HVALS HLEN HEXISTS HSTRLEN HRANDFIELD HSCAN`.
+//! Commands that read hashes, such as `HGET`, `HGETALL`, `HRANDFIELD` and `HSCAN`.
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -175,11 +175,11 @@ fn hvals(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 /// Maximum number of fields that `HRANDFIELD` returns with their values, as in Redis.
 const MOST_PAIRS: usize = i64::MAX as usize / 2;
 
-/// What `HRANDFIELD` returns of a field.
+/// Whether `HRANDFIELD` returns only field names or also their values.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Shown {
     Name,
-    /// `WITHVALUES`
+    /// Both the name and the value, as requested by `WITHVALUES`.
     Pair,
 }
 

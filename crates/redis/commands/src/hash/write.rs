@@ -1,4 +1,4 @@
-//! Changes hashes: `HSET HMSET HSETNX HDEL HINCRBY HINCRBYFLOAT`.
+//! Commands that modify hashes: `HSET`, `HMSET`, `HSETNX`, `HDEL`, `HINCRBY` and `HINCRBYFLOAT`.
 use std::iter;
 
 use aryavarth_acl::spec::arg;
@@ -89,7 +89,7 @@ fn hmset(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     Ok(())
 }
 
-/// Returns the number of new fields.
+/// Sets the field-value pairs in `args`, and returns the number of new fields.
 fn set_fields(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result<usize, CommandError> {
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::WrongArguments(cx.spec.full_name));

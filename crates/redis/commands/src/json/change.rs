@@ -1,7 +1,7 @@
-//! Commands that change each match of a path, if it has their type.
+//! JSON commands that modify every value of a suitable type that a path matches.
 //!
-//! For a path with `$`, they reply a result or null for each match. For an old path, they reply the
-//! last result, or an error if there is none.
+//! For a JSONPath, which starts with `$`, they reply with a result or null for each match. For a
+//! legacy path, they reply with the last result, or with an error if there is none.
 
 use aryavarth_jsonpath::{Arithmetic, Budget, Path, Selection, Value, array, edit};
 use aryavarth_keyspace::Context;
@@ -18,7 +18,7 @@ const NOT_AN_ARRAY: &str = "not an array";
 
 struct Results<T> {
     path: Path,
-    /// `None` for a match of another type.
+    /// The result for each match, or `None` where the value has the wrong type.
     of_matches: Vec<Option<T>>,
 }
 
@@ -27,7 +27,8 @@ impl<T> Results<T> {
         self.of_matches.iter().flatten().next_back()
     }
 
-    /// `other` is a part of the error for an old path without results.
+    /// Writes the results to the reply. `other` completes the error message for a legacy path that
+    /// has no results.
     fn show(
         &self,
         reply: &mut Reply<'_>,
@@ -57,7 +58,7 @@ fn show_length(length: &usize, reply: &mut Reply<'_>) {
     reply.count(*length);
 }
 
-/// Lets `edit` change the document, and saves it if there is a result.
+/// Applies `edit` to the document at `key`, and saves it if any match produced a result.
 fn change<T>(
     cx: &mut Context<'_, '_>,
     key: &[u8],
@@ -104,7 +105,7 @@ pub(super) fn compute(
             *number = arithmetic.apply(number, &right)?;
             Ok(Some(value.clone()))
         })?;
-        // The text is printed before the write, as the budget may refuse it.
+        // Format the reply before saving, because formatting may exceed the budget.
         if is_text {
             budget.allocate(results.len() * size_of::<&Value>())?;
             let all = results.iter().map(|it| it.as_ref().unwrap_or(&Value::Null));
@@ -180,7 +181,7 @@ pub(super) fn strappend(
         };
         Ok(edit::each(root, &view.path, budget, |value, _, budget| {
             let Value::String(text) = value else { return Ok(None) };
-            // The string may double its capacity.
+            // Budget for twice the length, because appending may double the string's capacity.
             budget.allocate(2 * suffix.len())?;
             text.push_str(&suffix);
             Ok(Some(view.omitted + text.len()))
@@ -196,7 +197,7 @@ pub(super) fn arrappend(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let results = insert(cx, args, None, args.from(3))?;
-    // Here, Redis' error has the path as it was sent.
+    // For this command, Redis quotes the path in the error exactly as the client sent it.
     if results.path.is_old() && results.last().is_none() {
         return Err(missing_or(results.path.as_str(), NOT_AN_ARRAY));
     }
@@ -221,7 +222,8 @@ fn insert(
     change(cx, &args[1], args.get(2), index.map_or(Needs::End, Needs::Gap), |root, view, budget| {
         let new = texts.iter().map(|text| aryavarth_jsonpath::parse_within(text, budget));
         let new = new.collect::<Result<Vec<Value>, _>>()?;
-        // The view of a long array is empty, and begins at the index if that is valid.
+        // A long array is loaded as an empty view that starts at the insertion point, so a valid
+        // index becomes 0.
         let index = index.map(|at| if at.unsigned_abs() <= view.omitted as u64 { 0 } else { at });
         Ok(edit::each(root, &view.path, budget, |value, around, budget| {
             let Value::Array(elements) = value else { return Ok(None) };

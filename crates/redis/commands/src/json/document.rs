@@ -1,4 +1,4 @@
-//! Opens a document, and counts the work on it.
+//! Helpers that open JSON documents and limit the work that a command does on them.
 
 use aryavarth_jsonpath::{Budget, JsonError, Need, Path, Value};
 use aryavarth_keyspace::Context;
@@ -11,7 +11,7 @@ pub(super) const NO_KEY: CommandError =
     CommandError::text("ERR could not perform this operation on a key that doesn't exist");
 const OTHER_TYPE: CommandError = CommandError::text("Existing key has wrong Redis type");
 
-/// Lets `?` pass on the errors of both crates.
+/// A wrapper that lets `?` propagate both command errors and JSON errors.
 pub(super) struct Failure(CommandError);
 
 impl From<CommandError> for Failure {
@@ -21,7 +21,7 @@ impl From<CommandError> for Failure {
 }
 
 impl From<JsonError> for Failure {
-    /// The codes are those of Redis.
+    /// Converts a JSON error, using the same error codes as Redis.
     fn from(error: JsonError) -> Failure {
         Failure(match error {
             JsonError::Document(text) => CommandError::new(text),
@@ -36,7 +36,7 @@ impl From<JsonError> for Failure {
     }
 }
 
-/// The steps that a command has left.
+/// The number of JSON processing steps that remain in a command's budget.
 pub(super) struct Steps(usize);
 
 impl Steps {
@@ -87,12 +87,12 @@ pub(super) fn open<'k>(
     })
 }
 
-/// The path in an argument, or the root as an old path.
+/// Parses a path argument, which defaults to the legacy root path `.`.
 pub(super) fn path(argument: Option<&[u8]>, budget: &mut Budget<'_>) -> Result<Path, JsonError> {
     Path::parse_within(argument.unwrap_or(b"."), budget)
 }
 
-/// Parses an argument for which Redis' error has a code.
+/// Parses a JSON argument for the commands in which Redis prefixes syntax errors with `ERR`.
 pub(super) fn operand(text: &[u8], budget: &mut Budget<'_>) -> Result<Value, Failure> {
     aryavarth_jsonpath::parse_within(text, budget).map_err(|error| match error {
         JsonError::Document(text) => CommandError::because(text).into(),
@@ -104,7 +104,7 @@ pub(super) fn integer(word: &[u8]) -> Result<i64, CommandError> {
     parse_i64(word).ok_or(CommandError::text("Couldn't parse as integer"))
 }
 
-/// Refuses more than `most` words, the name included.
+/// Rejects a request with more than `most` arguments, including the command name.
 pub(super) fn at_most(cx: &Context<'_, '_>, args: Args<'_>, most: usize) -> CommandResult {
     if args.len() > most { Err(CommandError::WrongArguments(cx.spec.full_name)) } else { Ok(()) }
 }
@@ -113,7 +113,8 @@ pub(super) fn missing(path: impl ToString) -> CommandError {
     CommandError::because(format!("Path '{}' does not exist", clipped(path.to_string().as_bytes())))
 }
 
-/// `other` is the other possible reason, such as `not an array`.
+/// Builds the error for a path that either does not exist or fails for the reason `other`, such as
+/// `not an array`.
 pub(super) fn missing_or(path: impl ToString, other: &str) -> CommandError {
     CommandError::new(format!("{} or {other}", missing(path)))
 }

@@ -52,7 +52,8 @@ pub(super) fn mget(
     }
     let mut steps = Steps::new();
     let path = steps.path(cx, path.get(0))?;
-    // All texts are read first: a lack of memory is an error, but a long reply ends the connection.
+    // Read all documents before replying. Running out of memory here only returns an error, whereas
+    // an oversized reply closes the connection.
     let mut texts = Vec::new();
     let mut length = 0;
     for found in documents {
@@ -67,7 +68,7 @@ pub(super) fn mget(
     Ok(())
 }
 
-/// The layout, and at least one path.
+/// Parses the formatting options and paths of `JSON.GET`, defaulting to the root path.
 fn options<'a>(
     args: Args<'a>,
     budget: &mut Budget<'_>,
@@ -87,7 +88,7 @@ fn options<'a>(
         } else if is("FORMAT") {
             return Err(CommandError::text("ERR the option FORMAT is not supported").into());
         } else if !is("NOESCAPE") {
-            // `NOESCAPE` asks for what is always done: characters beyond ASCII have no escapes.
+            // `NOESCAPE` is ignored, because non-ASCII characters are never escaped anyway.
             paths.push(document::path(Some(word), budget)?);
         }
     }
@@ -97,7 +98,7 @@ fn options<'a>(
     Ok((layout, paths))
 }
 
-/// `None` if an old path has no match.
+/// Formats the values that `path` matches, or returns `None` if a legacy path has no match.
 fn of_path(
     cx: &mut Context<'_, '_>,
     mut document: Document<'_>,
@@ -106,7 +107,7 @@ fn of_path(
     steps: &mut Steps,
 ) -> Result<Option<Vec<u8>>, CommandError> {
     let View { text, path, .. } = View::load(cx, &mut document, path, Needs::All)?;
-    // It may share the text, which would then be copied.
+    // Drop the document's reference to the text, so that the text can be taken without a copy.
     drop(document);
     steps.count(cx, |budget| {
         if path.is_whole() && layout == Layout::default() {
@@ -129,7 +130,8 @@ fn of_path(
     })
 }
 
-/// An object with a member for each path. If one has `$`, all are treated so.
+/// Formats an object with one member per path. If any path starts with `$`, all of them use
+/// JSONPath semantics.
 fn of_paths(
     cx: &mut Context<'_, '_>,
     mut document: Document<'_>,
@@ -146,7 +148,8 @@ fn of_paths(
     for path in &paths {
         let view = View::load(cx, &mut document, path, Needs::All)?;
         length += view.text.len();
-        // Views may overlap. From here on, it is cheaper if all paths share the whole document.
+        // Views may overlap, so once they add up to the document's size, it is cheaper to parse the
+        // whole document once.
         if length >= document.length() {
             views.clear();
             let text = document.text(cx)?;

@@ -1,7 +1,8 @@
-//! Commands that describe each match of a path.
+//! JSON commands that report on each value that a path matches, such as its type or length.
 //!
-//! For a path with `$`, they reply a result or null for each match. For an old path, they reply the
-//! result for the first match. Each command of Redis treats the other cases in its own way.
+//! For a JSONPath, which starts with `$`, they reply with a result or null for each match. For a
+//! legacy path, they reply with the result for the first match. Redis handles missing keys, missing
+//! paths and wrong types differently in each command.
 
 use aryavarth_jsonpath::{Budget, JsonError, Path, Value, array};
 use aryavarth_keyspace::Context;
@@ -13,17 +14,20 @@ use super::document::{
 };
 use super::view::{Needs, View};
 
-/// Why a command has no result. Only a missing key also concerns paths with `$`.
+/// The reason why a JSON command has no result. For a path that starts with `$`, this can only be a
+/// missing key.
 #[derive(Clone, Copy)]
 enum Lack<'v> {
     Key,
     Match,
-    /// The match has another type.
+    /// The matched value has the wrong type.
     Type(&'v Value),
 }
 
-/// `target` is the key and perhaps a path. `show` replies for a match, or returns `None` for another type.
-/// It also gets [`View::omitted`]. `otherwise` replies if there is no result.
+/// Runs a read-only JSON command on `target`, which holds the key and an optional path.
+///
+/// `show` receives each match and [`View::omitted`], and either writes its reply or returns `None`
+/// for a wrong type. `otherwise` writes the reply when there is no result.
 fn inspect(
     cx: &mut Context<'_, '_>,
     target: Args<'_>,
@@ -199,7 +203,7 @@ pub(super) fn arrindex(
     })
 }
 
-/// `JSON.DEBUG MEMORY key [path]`: the length of the stored text.
+/// `JSON.DEBUG MEMORY key [path]`, which returns the length of the stored JSON text.
 pub(super) fn memory(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,

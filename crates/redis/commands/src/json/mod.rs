@@ -1,4 +1,5 @@
-//! JSON documents. A command parses a view of the document, and writes what it has changed.
+//! Commands for JSON documents. Each command parses only the part of a document that it needs, and
+//! writes back what it has changed.
 
 mod change;
 mod document;

@@ -1,26 +1,26 @@
-//! The permissions for commands that write at a path, and reply no value.
+//! Computes the key permissions for JSON commands that write at a path without returning a value.
 //!
-//! A filter compares values, and the reply shows whether it has matched. So a path with a filter needs
-//! permission to read.
+//! A path filter compares stored values, and the reply reveals whether it matched. A path with a
+//! filter therefore also requires read permission.
 
 use aryavarth_acl::spec::flags::KeyFlags;
 use aryavarth_jsonpath::Path;
 use aryavarth_resp::Arguments;
 
-/// The number of the first argument that is a path.
+/// The index of the first path argument.
 const PATH: usize = 2;
 
-/// For `JSON.SET` and `JSON.MERGE`.
+/// Returns the key flags for `JSON.SET` and `JSON.MERGE`.
 pub(super) fn to_update(args: &dyn Arguments) -> KeyFlags {
     update_at(args, [PATH].into_iter())
 }
 
-/// For `JSON.MSET`. The flags hold for all its keys.
+/// Returns the key flags for `JSON.MSET`, which apply to all its keys.
 pub(super) fn to_update_several(args: &dyn Arguments) -> KeyFlags {
     update_at(args, (PATH..args.count()).step_by(3))
 }
 
-/// For `JSON.DEL` and `JSON.FORGET`.
+/// Returns the key flags for `JSON.DEL` and `JSON.FORGET`.
 pub(super) fn to_delete(args: &dyn Arguments) -> KeyFlags {
     match filters(args, PATH) {
         true => const { KeyFlags::parse("RW access delete") },

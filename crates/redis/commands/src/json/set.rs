@@ -1,4 +1,4 @@
-//! Writes and removes documents, or values in them.
+//! Commands that write or delete JSON documents, or values within them.
 
 use std::collections::HashMap;
 
@@ -59,7 +59,7 @@ fn write(
     Ok(())
 }
 
-/// Returns whether it has written to the document.
+/// Writes the JSON value `new` at `path`, and returns whether the document was modified.
 fn write_at(
     cx: &mut Context<'_, '_>,
     document: &mut Document<'_>,
@@ -142,7 +142,7 @@ pub(super) fn del(
         })?;
         rest.map_or(Ok(()), |text| view.store(cx, &mut document, text))?;
     }
-    // As in Redis 8, the key disappears with the last element of the root.
+    // As in Redis 8, removing the last element of the root also deletes the key.
     match count > 0 && (path.is_whole() || document.length() == "[]".len()) {
         true => document.remove(cx, "json.del"),
         false => document.save(cx, "json.del")?,

@@ -1,4 +1,8 @@
-//! The part of a document that a command needs. The command treats it like a whole document.
+//! Loads only the part of a JSON document that a command needs.
+//!
+//! A large document is stored as a tree. A view follows the path down that tree, and presents the
+//! relevant children as a small document with a correspondingly shortened path. The command treats
+//! the view as a whole document, and its changes are then written back into the tree.
 //!
 //! ```text
 //!  $.users[7].name ─▶ the last container on the path: users
@@ -17,32 +21,34 @@ use aryavarth_types::json::tree::{self, Child, Container, Excerpt, Kind, NodeNum
 
 type Tree<'h, 'c, 's> = tree::Tree<Nodes<'h, 'c, 's>>;
 
-/// What a command needs of a long value that is the only match of its path.
+/// Specifies how much of a large JSON value a command needs, when that value is the only match of
+/// its path.
 #[derive(Clone, Copy)]
 pub(super) enum Needs<'v> {
     All,
-    /// All of it, within its parent: the command replaces or removes it.
+    /// The whole value inside its parent, because the command replaces or removes it.
     Parent,
-    /// Its type and its length. The command may append to it.
+    /// Only the value's type and length. The command may also append to it.
     End,
-    /// The names of an object.
+    /// Only the member names of an object.
     Names,
-    /// The place in an array before this index.
+    /// The insertion point before this array index.
     Gap(i64),
-    /// The item that is nearest to this index.
+    /// The array item nearest to this index.
     Item(i64),
-    /// Nothing: saving the view trims the array to these indexes.
+    /// No items are loaded, and saving the view trims the array to this index range.
     Trim(i64, i64),
-    /// The members that this patch names.
+    /// The object members that this merge patch refers to.
     Patch(&'v Value),
 }
 
 pub(super) struct View<'p> {
     pub text: Rc<Vec<u8>>,
     pub path: Cow<'p, Path>,
-    /// Number of items, members or bytes of the match that `text` lacks.
+    /// Number of the matched value's items, members or bytes that are omitted from `text`.
     pub omitted: usize,
-    /// `None` if the document is one text.
+    /// The view's location in the document's tree, or `None` if the document is stored as a single
+    /// text.
     origin: Option<Origin>,
 }
 
@@ -108,7 +114,7 @@ impl<'p> View<'p> {
         Ok(View { text, path, omitted, origin: Some(Origin { container, places, excerpt }) })
     }
 
-    /// Gives the document the new text of the view.
+    /// Writes the view's modified text back into the document.
     pub fn store(
         self,
         cx: &mut Context<'_, '_>,
@@ -116,7 +122,8 @@ impl<'p> View<'p> {
         new: Vec<u8>,
     ) -> CommandResult {
         match self.origin {
-            // Only the root can get another kind, and it is then loaded whole.
+            // Only the root can change its JSON type, in which case it was loaded whole and is
+            // replaced.
             Some(it) if !it.places.is_empty() || new.first() == self.text.first() => {
                 document.update(cx, (it.container, it.places), &it.excerpt, (&self.text, &new))
             }
@@ -128,8 +135,8 @@ impl<'p> View<'p> {
     }
 }
 
-/// Whether the command can neither remove a container nor give it another kind. `next` is the step
-/// that follows it.
+/// Returns whether the command can neither remove a container nor change its JSON type. `next` is
+/// the path step that follows the container.
 fn keeps_kind(kind: Kind, next: Option<Cover<'_>>, needs: Needs<'_>) -> bool {
     match (next, needs) {
         (Some(Cover::All), _) => kind != Kind::String,
@@ -139,7 +146,7 @@ fn keeps_kind(kind: Kind, next: Option<Cover<'_>>, needs: Needs<'_>) -> bool {
     }
 }
 
-/// The children that a step covers. `None` stands for the whole container.
+/// Loads the children that a path step selects, or returns `None` if the whole container is needed.
 fn covered(
     tree: &mut Tree<'_, '_, '_>,
     container: &Container,
@@ -160,13 +167,15 @@ fn covered(
             )?;
             Loaded { text, ..empty(container) }
         }
-        // An excerpt with all members may replace the object, so it must have their order.
+        // Load the whole object, because an excerpt with every member may replace it and must
+        // preserve their order.
         (Cover::Names(_), Kind::Object) => return Ok(None),
         _ => empty(container),
     }))
 }
 
-/// The needed part of the match. `None` stands for all of it.
+/// Loads the part of the matched container that the command needs, or returns `None` if it needs
+/// all of it.
 fn needed(
     tree: &mut Tree<'_, '_, '_>,
     container: &Container,
@@ -226,7 +235,7 @@ fn items(
     Ok(Loaded { text, excerpt: Excerpt::Children(range.start as u64), omitted: 0 })
 }
 
-/// Appends an object with the members that a patch names.
+/// Appends to `text` a JSON object that contains only the members named in `patch`.
 fn members(
     tree: &mut Tree<'_, '_, '_>,
     object: &Container,

@@ -1,5 +1,5 @@
-//! Lists: `LPUSH RPUSH LPOP RPOP LRANGE` and others. Commands that move items, or wait for them,
-//! are in `moves`.
+//! Basic list commands, such as `LPUSH`, `LPOP` and `LRANGE`. Commands that move items or block are
+//! in `moves`.
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
@@ -215,7 +215,8 @@ fn lrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     cx.list(&args[1]).show_range(start, stop, reply)
 }
 
-/// The index in an argument. `None` if it is invalid and there is no list: then Redis does not check it.
+/// Parses the index argument. Returns `None` if it is invalid but the list does not exist, because
+/// Redis does not validate it in that case.
 fn parse_index(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result<Option<i64>, CommandError> {
     match parse_integer(&args[2]) {
         Err(_) if cx.list(&args[1]).len()? == 0 => Ok(None),
@@ -240,7 +241,7 @@ fn lset(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     Ok(())
 }
 
-/// `LREM key count element`: removes from the end if the count is negative, and all if it is 0.
+/// `LREM key count element`. A negative count searches from the tail, and 0 removes all matches.
 fn lrem(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let count = parse_integer(&args[2])?;
     let end = if count < 0 { End::Right } else { End::Left };

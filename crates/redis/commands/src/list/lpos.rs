@@ -1,4 +1,4 @@
-//! `LPOS`: the indexes of items in a list.
+//! `LPOS`, which finds the indexes of matching items in a list.
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{BEYOND_RANGE, CommandError, CommandResult, parse_integer};

@@ -1,4 +1,4 @@
-//! Lists, also as queues.
+//! List commands, including the blocking ones that use lists as queues.
 
 pub(super) mod items;
 pub(super) mod lpos;

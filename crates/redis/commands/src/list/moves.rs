@@ -147,7 +147,7 @@ fn parse_end(args: Args<'_>, number: usize) -> Result<End, CommandError> {
     one_of(args, number, &[("LEFT", End::Left), ("RIGHT", End::Right)])
 }
 
-/// The ends that follow the two keys of a command.
+/// Parses the two `LEFT|RIGHT` arguments that follow the source and destination keys.
 fn parse_ends(args: Args<'_>) -> Result<(End, End), CommandError> {
     Ok((parse_end(args, 3)?, parse_end(args, 4)?))
 }
@@ -159,7 +159,7 @@ enum Outcome {
     Nothing,
 }
 
-// --- from one list to another ---
+// --- Moving items from one list to another ---
 
 /// `LMOVE source destination LEFT|RIGHT LEFT|RIGHT`
 fn lmove(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
@@ -225,7 +225,7 @@ fn blmovem(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
     let transfer = parse_transfer(ends, args.from(6))?;
     match move_many(cx, args, transfer, reply)? {
         Outcome::Item => Ok(()),
-        // With `EXACTLY`, the list may exist and have too few items.
+        // With `EXACTLY`, this also blocks if the list exists but has too few items.
         Outcome::Nothing => cx.wait_for_keys(&[&args[1]], timeout, Nil::Array, reply),
     }
 }
@@ -262,7 +262,7 @@ fn move_many(
     Ok(Outcome::Item)
 }
 
-// --- from the first of several lists ---
+// --- Popping from the first non-empty list ---
 
 /// `BLPOP key [key …] timeout`
 fn blpop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {

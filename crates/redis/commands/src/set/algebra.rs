@@ -1,6 +1,6 @@
-//! Intersections, unions and differences: `SINTER SUNION SDIFF` and others.
+//! Set intersections, unions and differences: `SINTER`, `SUNION`, `SDIFF` and their variants.
 //!
-//! A key that does not exist counts as an empty set.
+//! A missing key is treated as an empty set.
 
 use std::ops::ControlFlow;
 
@@ -120,7 +120,7 @@ fn combine<'k>(
     most: usize,
 ) -> Result<Set, CommandError> {
     let first = keys.next();
-    // Keys that repeat after the first one change no result.
+    // Deduplicate the keys after the first, because repeating them cannot change the result.
     let keys = first.into_iter().chain(DistinctKeys::of(keys).keys);
     let mut sets = Operands::open(cx, keys, [ValueType::Set])?;
     let mut combined = Set::default();
@@ -153,7 +153,7 @@ fn show(set: &Set, reply: &mut Reply<'_>) {
     set.iter().for_each(|member| reply.bulk(member.as_bytes()));
 }
 
-/// Replaces the value of the first key by the combination of the others. Replies with its length.
+/// Combines the source sets, stores the result at the first key, and replies with its size.
 fn store(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
@@ -161,7 +161,7 @@ fn store(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let set = combine(cx, operation, args.iter().skip(2), usize::MAX)?;
-    // The event has the name of the command.
+    // The keyspace event is named after the command.
     let event = cx.spec.full_name;
     cx.set(&args[1]).replace(&set, event)?;
     reply.count(set.len());
@@ -181,8 +181,8 @@ fn sintercard(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     Ok(())
 }
 
-/// Parses `numkeys key [key …] [LIMIT limit]`: returns the keys and the limit. The option `ignored`
-/// has no effect.
+/// Parses `numkeys key [key …] [LIMIT limit]` into the keys and the limit. The option named by
+/// `ignored` is accepted but has no effect.
 fn parse_counted<'a>(
     args: Args<'a>,
     ignored: Option<&str>,
@@ -217,7 +217,7 @@ fn sunion(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     Ok(())
 }
 
-/// `SUNIONCARD numkeys key [key …] [APPROX] [LIMIT limit]`: the number is exact even with `APPROX`.
+/// `SUNIONCARD numkeys key [key …] [APPROX] [LIMIT limit]`. The count is exact even with `APPROX`.
 fn sunioncard(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let (keys, limit) = parse_counted(args, Some("APPROX"))?;
     reply.count(combine(cx, Operation::Union, keys.iter(), limit)?.len());

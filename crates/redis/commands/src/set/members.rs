@@ -1,4 +1,5 @@
-//! Members of a set: `SADD SREM SMOVE SMEMBERS SISMEMBER SMISMEMBER SCARD SSCAN`.
+//! Commands that add, remove and look up set members, such as `SADD`, `SREM`, `SISMEMBER` and
+//! `SSCAN`.
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};

@@ -1,4 +1,4 @@
-//! Sets: keys with members.
+//! Commands for sets, which are unordered collections of unique members.
 //!
 //! ```text
 //!  members   adds, removes, moves and shows members

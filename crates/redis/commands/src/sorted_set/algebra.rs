@@ -1,4 +1,5 @@
-//! `ZUNION ZINTER ZDIFF` and others. They also accept plain sets, whose members have a score of 1.
+//! `ZUNION`, `ZINTER`, `ZDIFF` and their variants. They also accept plain sets, whose members have
+//! a score of 1.
 
 use std::ops::ControlFlow;
 
@@ -113,7 +114,7 @@ enum Operation {
     Difference,
 }
 
-/// What becomes of the result.
+/// Whether the combined set is returned, stored or only counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     Reply,
@@ -121,15 +122,15 @@ enum Purpose {
     Count,
 }
 
-/// A key of the request.
+/// One input key of the request, with its weight.
 #[derive(Clone, Copy, Debug)]
 struct Input {
-    /// The place of its set. Inputs with the same key share a set.
+    /// The index of this input's set. Inputs with the same key share one set.
     place: usize,
     weight: f64,
 }
 
-/// Options, and the sets that they are about.
+/// The input sets and parsed options of a union, intersection or difference.
 struct Request {
     sets: Operands,
     inputs: Vec<Input>,
@@ -138,8 +139,8 @@ struct Request {
     limit: usize,
 }
 
-/// Opens the sets whose number is argument `at`, all as of the same moment, and reads the options
-/// behind them.
+/// Opens a consistent view of the input sets and parses the options after them. `at` is the index
+/// of the `numkeys` argument.
 fn read(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
@@ -210,7 +211,7 @@ impl Request {
         operation: Operation,
     ) -> Result<SortedSet, CommandError> {
         let Request { mut sets, inputs, aggregate, limit, .. } = self;
-        // Those of the inputs that share a set.
+        // Group the weights by set, because a key may be given more than once.
         let mut weights = vec![Vec::new(); sets.len()];
         inputs.iter().for_each(|input| weights[input.place].push(input.weight));
         let places = sets.by_length();
@@ -278,7 +279,7 @@ fn store(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let combined = read(cx, args, 2, operation, Purpose::Store)?.combine(cx, operation)?;
-    // The event has the name of the command.
+    // The keyspace event is named after the command.
     let event = cx.spec.full_name;
     replace(cx, &args[1], &combined, event, reply)
 }

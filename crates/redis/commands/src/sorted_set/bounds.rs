@@ -1,4 +1,5 @@
-//! Members between two bounds: `ZCOUNT ZLEXCOUNT ZREMRANGEBYRANK ZREMRANGEBYSCORE ZREMRANGEBYLEX`.
+//! Commands that count or remove a range of members: `ZCOUNT`, `ZLEXCOUNT`, `ZREMRANGEBYRANK`,
+//! `ZREMRANGEBYSCORE` and `ZREMRANGEBYLEX`.
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandResult, parse_integer};

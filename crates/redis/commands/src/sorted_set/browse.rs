@@ -75,7 +75,7 @@ fn zrandmember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     Ok(())
 }
 
-/// Replies with members that may repeat.
+/// Replies with `count` random members, sampled with replacement.
 fn repeat(
     cx: &mut Context<'_, '_>,
     key: &[u8],

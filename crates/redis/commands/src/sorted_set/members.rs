@@ -1,4 +1,5 @@
-//! Members of a sorted set: `ZADD ZINCRBY ZREM ZCARD ZSCORE ZMSCORE ZRANK ZREVRANK`.
+//! Commands that add, remove and look up sorted set members, such as `ZADD`, `ZREM`, `ZSCORE` and
+//! `ZRANK`.
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -106,7 +107,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 const RANK_ARGUMENTS: &[Argument] =
     &[arg::KEY, arg::string("member"), arg::token("withscore", "WITHSCORE").optional()];
 
-/// What `ZADD` replies with.
+/// Selects which count `ZADD` returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
     /// Number of new members.
@@ -169,7 +170,7 @@ fn add(
     put(cx, &args[1], &pairs, condition, answer, reply)
 }
 
-/// Members with their scores, which precede them.
+/// Parses alternating `score member` arguments into `(member, score)` pairs.
 fn parse_pairs(args: Args<'_>) -> Result<Vec<(&[u8], f64)>, CommandError> {
     args.pairs()
         .map(|(score, member)| {
@@ -179,7 +180,8 @@ fn parse_pairs(args: Args<'_>) -> Result<Vec<(&[u8], f64)>, CommandError> {
         .collect()
 }
 
-/// Gives members of the set at `key` scores.
+/// Adds or updates members of the sorted set at `key`, and replies with the count that `answer`
+/// selects.
 pub(crate) fn put(
     cx: &mut Context<'_, '_>,
     key: &[u8],

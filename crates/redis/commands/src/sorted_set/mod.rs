@@ -1,4 +1,4 @@
-//! Sorted sets: keys with members that have scores.
+//! Commands for sorted sets, whose members are ordered by score.
 //!
 //! ```text
 //!  members   adds, removes and looks up members
@@ -33,7 +33,7 @@ const WITHSCORES: Argument = arg::token("withscores", "WITHSCORES").optional();
 const MIN_OR_MAX: Argument =
     arg::one_of("where", &[arg::token("min", "MIN"), arg::token("max", "MAX")]);
 
-/// Whether a reply has the scores of its members.
+/// Whether a reply includes the score of each member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Scores {
     Hidden,
@@ -47,7 +47,7 @@ impl Scores {
         reply.array(if is_flat { 2 * count } else { count });
     }
 
-    /// Adds a member to a reply. RESP3 has a pair for each member with its score.
+    /// Adds a member to a reply. In RESP3, a member and its score are nested as a pair.
     fn show(self, (member, score): (&[u8], f64), reply: &mut Reply<'_>) {
         if self == Scores::Shown && reply.protocol() == Protocol::Three {
             reply.array(2);
@@ -59,7 +59,7 @@ impl Scores {
     }
 }
 
-/// Replaces the value of `key` by a set, and replies with its length.
+/// Overwrites `key` with a sorted set, and replies with its size.
 pub(crate) fn replace(
     cx: &mut Context<'_, '_>,
     key: &[u8],
@@ -72,7 +72,7 @@ pub(crate) fn replace(
     Ok(())
 }
 
-/// Replies with members.
+/// Replies with the given members, optionally including their scores.
 fn show<'m>(
     entries: impl ExactSizeIterator<Item = (&'m [u8], f64)>,
     scores: Scores,
@@ -82,7 +82,7 @@ fn show<'m>(
     entries.for_each(|entry| scores.show(entry, reply));
 }
 
-/// Replies with a pair for each member, also in RESP2.
+/// Replies with a nested `[member, score]` pair for each member, even in RESP2.
 fn show_pairs(entries: &[(Vec<u8>, f64)], reply: &mut Reply<'_>) {
     reply.array(entries.len());
     for (member, score) in entries {
@@ -98,18 +98,18 @@ fn scores_between(min: &[u8], max: &[u8]) -> Result<Span<'static>, CommandError>
     interval.map(Span::Scores).ok_or(CommandError::text("ERR min or max is not a float"))
 }
 
-/// Parses a range of members.
+/// Parses a lexicographic range of members.
 fn members_between<'a>(min: &'a [u8], max: &'a [u8]) -> Result<Span<'a>, CommandError> {
     let error = CommandError::text("ERR min or max not valid string range item");
     Interval::of_members(min, max).map(Span::Members).ok_or(error)
 }
 
-/// Parses `MIN` or `MAX`, the argument with this number.
+/// Parses the argument at index `number` as `MIN` or `MAX`.
 fn parse_end(args: Args<'_>, number: usize) -> Result<End, CommandError> {
     one_of(args, number, &[("MIN", End::Min), ("MAX", End::Max)])
 }
 
-/// The condition that the options `NX` and `XX` state.
+/// Converts the `NX` and `XX` options into a condition on whether a member exists.
 fn presence(nx: bool, xx: bool) -> Result<Presence, CommandError> {
     match (nx, xx) {
         (false, false) => Ok(Presence::Any),

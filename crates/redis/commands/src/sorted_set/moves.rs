@@ -1,4 +1,4 @@
-//! `ZMOVE`, `BZMOVE` and `ZMOVEMEMBER` of Redis 8.12, which move members to another sorted set.
+//! `ZMOVE`, `BZMOVE` and `ZMOVEMEMBER` (from Redis 8.12), which move members between sorted sets.
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -80,7 +80,7 @@ fn show_moved(moved: &[Scored], reply: &mut Reply<'_>) {
     }
 }
 
-/// Parses `[COUNT count]`, the last arguments.
+/// Parses an optional trailing `COUNT count`, returning `default` if it is absent.
 fn parse_count(options: Args<'_>, default: usize) -> Result<usize, CommandError> {
     match options.len() {
         0 => Ok(default),

@@ -1,4 +1,5 @@
-//! `ZPOPMIN ZPOPMAX ZMPOP`, and `BZPOPMIN BZPOPMAX BZMPOP`, which wait until there are members.
+//! Commands that pop members from sorted sets: `ZPOPMIN`, `ZPOPMAX` and `ZMPOP`, and their blocking
+//! variants `BZPOPMIN`, `BZPOPMAX` and `BZMPOP`.
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -79,7 +80,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arguments(&[arg::TIMEOUT, arg::NUMKEYS, arg::KEYS, MIN_OR_MAX, arg::COUNT]),
 ];
 
-/// Members that were removed from the set at `key`, the outermost first.
+/// Members removed from the sorted set at `key`, in the order in which they were popped.
 struct Popped<'k> {
     key: &'k [u8],
     entries: Vec<Scored>,
@@ -131,7 +132,7 @@ fn pop_from_one(
         show(popped.entries(), Scores::Shown, reply);
         return Ok(());
     }
-    // Without a count, RESP3 has no pair either.
+    // Without a count argument, the reply is a flat array rather than nested pairs, even in RESP3.
     reply.array(2 * popped.entries.len());
     for (member, score) in popped.entries() {
         reply.bulk(member);

@@ -1,4 +1,4 @@
-//! `ZRANGE`, its older forms, and `ZRANGESTORE`.
+//! Range queries on sorted sets: `ZRANGE`, its deprecated predecessors, and `ZRANGESTORE`.
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
@@ -100,7 +100,7 @@ const SORT_BY: Argument =
     arg::one_of("sortby", &[arg::token("byscore", "BYSCORE"), arg::token("bylex", "BYLEX")])
         .optional();
 
-/// The meaning of the bounds of a range.
+/// Whether the bounds of a range are ranks, scores or member names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum By {
     Rank,
@@ -115,7 +115,8 @@ enum Purpose {
     Store,
 }
 
-/// The properties of a range that the name of its command determines. `None` if options do.
+/// The range options implied by a command's name, such as reverse order for `ZREVRANGE`. A field is
+/// `None` if the client can choose it with an option.
 #[derive(Clone, Copy, Debug)]
 struct Form {
     by: Option<By>,
@@ -130,7 +131,7 @@ impl Form {
     }
 }
 
-/// Parses the arguments behind the key of the set.
+/// Parses the range bounds and options that follow the sorted set's key.
 fn parse(
     args: Args<'_>,
     Form { mut by, mut direction }: Form,

@@ -1,4 +1,4 @@
-//! `XCLAIM` and `XAUTOCLAIM`: pending entries get another consumer.
+//! `XCLAIM` and `XAUTOCLAIM`, which transfer pending entries to another consumer.
 
 use aryavarth_acl::spec::{Properties, arg};
 use aryavarth_keyspace::Context;
@@ -76,7 +76,8 @@ fn xclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let ids: Vec<_> = args.iter().skip(5).map_while(|text| StreamId::parse(text, 0).ok()).collect();
     let now = cx.beginning();
     let mut claimed = CountedItems::new(reply);
-    // Only a rewritten append-only file has these options in this order. It lists all pending ids.
+    // Only a rewritten append-only file uses these options in this order. Such a file lists every
+    // pending ID, including those of deleted entries.
     let is_rewritten = args.len() == 12 && args.is(10, "JUSTID") && args.is(11, "FORCE");
     let keeps_deleted = is_rewritten && cx.caller.sender.is_trusted();
     let claim = || {
@@ -127,7 +128,8 @@ fn parse_claim(min_idle: &[u8], options: Args<'_>, now: Now) -> Result<Claim, Co
         }
         at += 1;
     }
-    // The clock of the client may be wrong.
+    // The client's clock may be wrong, so replace a negative or future delivery time with the
+    // current time.
     let is_possible = (0..=now.time).contains(&delivered_at);
     claim.delivered_at = if is_possible { delivered_at } else { now.time };
     Ok(claim)
@@ -140,8 +142,10 @@ fn parse_i64(text: &[u8], error: &'static str) -> Result<i64, CommandError> {
 const DEFAULT_COUNT: usize = 100;
 const INVALID_COUNT: CommandError = CommandError::text("ERR COUNT must be > 0");
 
-/// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`: replies with the id
-/// to go on from, the claimed entries, and the ids of those that were deleted.
+/// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
+///
+/// Replies with the ID at which to resume scanning, the claimed entries, and the IDs of pending
+/// entries that had been deleted from the stream.
 fn xautoclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let now = cx.beginning().time;
     let min_idle = parse_i64(&args[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
@@ -174,7 +178,7 @@ fn xautoclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 }
 
 fn parse_count(text: &[u8]) -> Result<usize, CommandError> {
-    // The limit is that of Redis.
+    // Redis enforces the same upper limit on the count.
     let count = integer::parse_i64(text).filter(|count| (1..=i64::MAX / 16).contains(count));
     count.and_then(|count| usize::try_from(count).ok()).ok_or(INVALID_COUNT)
 }

@@ -1,4 +1,5 @@
-//! `XDELEX` and `XACKDEL`: delete entries with regard to the groups that refer to them.
+//! `XDELEX` and `XACKDEL`, which delete stream entries and let the client choose how to treat
+//! entries that consumer groups still reference.
 
 use aryavarth_acl::spec::Properties;
 use aryavarth_acl::spec::arg::{self, Argument};
@@ -39,7 +40,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arguments(&[arg::KEY, POLICY, IDS]),
 ];
 
-/// The option for a [`DeletionPolicy`].
+/// Argument metadata for the option that selects a [`DeletionPolicy`].
 pub(super) const POLICY: Argument = arg::one_of(
     "condition",
     &[
@@ -95,7 +96,8 @@ fn parse_options(options: Args<'_>) -> Result<(DeletionPolicy, Args<'_>), Comman
     Ok((policy.unwrap_or_default(), ids.ok_or(CommandError::Syntax)?))
 }
 
-/// Replies with a number for each of `ids`. `outcomes` is `None` without the stream or the group.
+/// Replies with a status code for each of `ids`. `outcomes` is `None` if the stream or group does
+/// not exist, in which case every ID is reported as not found.
 fn write_outcomes(reply: &mut Reply<'_>, ids: Args<'_>, outcomes: Option<Vec<Removal>>) {
     reply.array(ids.len());
     for outcome in outcomes.unwrap_or_else(|| vec![Removal::NotFound; ids.len()]) {
@@ -110,7 +112,7 @@ fn write_outcomes(reply: &mut Reply<'_>, ids: Args<'_>, outcomes: Option<Vec<Rem
 /// `XDELEX key [KEEPREF|DELREF|ACKED] IDS count id …`
 fn xdelex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let mut stream = cx.stream(&args[1]);
-    // As in Redis, `WRONGTYPE` precedes an error in the options.
+    // As in Redis, a `WRONGTYPE` error takes precedence over an error in the options.
     let (policy, ids) =
         parse_options(args.from(2)).or_else(|error| stream.len().and(Err(error)))?;
     write_outcomes(reply, ids, stream.remove_with(policy, || parse_ids(ids))?);

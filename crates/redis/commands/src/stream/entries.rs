@@ -1,4 +1,5 @@
-//! Entries of streams: `XADD`, `XDEL`, `XLEN`, `XRANGE`, `XREVRANGE`, `XSETID` and `XTRIM`.
+//! Commands that add, read and remove stream entries: `XADD`, `XDEL`, `XLEN`, `XRANGE`,
+//! `XREVRANGE`, `XSETID` and `XTRIM`.
 
 use aryavarth_acl::spec::Properties;
 use aryavarth_acl::spec::arg::{self, Argument};
@@ -122,7 +123,8 @@ const TRIM: &[Argument] = &[
 /// [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value …`
 fn xadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let options = Options::parse(args, Trimmer::Add, block_size(cx))?;
-    // A Redis passes on the entry of a producer with its id.
+    // A Redis primary replicates an idempotent producer's entry with an explicit ID, so trusted
+    // senders may combine the two.
     if options.producer.is_some()
         && options.id != NewId::Automatic
         && !cx.caller.sender.is_trusted()
@@ -176,7 +178,8 @@ fn xrevrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     range(cx, args, End::Right, reply)
 }
 
-/// Replies with a range of entries, beginning at an end.
+/// Replies with a range of stream entries: oldest first for `End::Left`, and newest first for
+/// `End::Right`.
 fn range(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
@@ -213,7 +216,8 @@ fn xsetid(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let last_id = parse(&args[2])?;
     let mut entries_added = None;
     let mut max_deleted_id = StreamId::MIN;
-    // A backup or a file sets the counters that the stream had, even if they have overflowed.
+    // Replaying a backup or a file must restore the stream's original counters, even if they have
+    // overflowed, so validation is relaxed for trusted senders.
     let is_replayed = cx.caller.sender.is_trusted();
     for at in (3..args.len()).step_by(2) {
         let Some(value) = args.get(at + 1) else { return Err(CommandError::Syntax) };

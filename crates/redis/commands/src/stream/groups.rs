@@ -1,4 +1,4 @@
-//! `XGROUP` and `XACK`: groups of consumers, and acknowledged entries.
+//! `XGROUP`, which manages consumer groups, and `XACK`, which acknowledges delivered entries.
 
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_acl::spec::{Properties, Special};
@@ -160,7 +160,7 @@ fn set_id(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     Ok(())
 }
 
-/// `XGROUP DESTROY key group`: clients that wait for entries of the group get an error.
+/// `XGROUP DESTROY key group`: clients that are blocked reading from the group receive an error.
 fn destroy(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     reply.count(usize::from(cx.stream(&args[2]).group(&args[3]).destroy()?));
     Ok(())
@@ -176,7 +176,8 @@ fn create_consumer(
     Ok(())
 }
 
-/// `XGROUP DELCONSUMER key group consumer`: replies with the number of its pending entries.
+/// `XGROUP DELCONSUMER key group consumer`: replies with the number of pending entries that the
+/// consumer owned.
 fn delete_consumer(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,

@@ -1,4 +1,4 @@
-//! `XINFO`: a stream, its groups and their consumers.
+//! `XINFO`, which describes a stream, its consumer groups and their consumers.
 
 use aryavarth_acl::spec::{Special, arg};
 use aryavarth_keyspace::Context;
@@ -101,7 +101,8 @@ fn open(
     Ok((extent, groups?))
 }
 
-/// Three fields of a group: its last id, the number of entries read, and of those not yet read.
+/// Writes the three fields that describe a group's progress: `last-delivered-id`, `entries-read`
+/// and `lag` (the number of unread entries).
 fn write_progress(extent: &Extent, group: &Group, reply: &mut Reply<'_>) {
     write_id(reply.field("last-delivered-id"), group.last_id);
     reply.field("entries-read").integer_or_null(group.entries_read.map(|read| read as i64));
@@ -117,7 +118,8 @@ fn stream(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let start = reply.buffer().len();
     let time = time_of_day(cx);
     let totals = Needed::MessageTotals(time);
-    // An error of the key precedes one of the options.
+    // Errors about the key take precedence over invalid options, so a parse error is only reported
+    // after the stream has been opened.
     let needed: &[Needed<'_>] = match parse_full(args) {
         Ok(None) => &[Needed::FirstEntry, Needed::Groups, Needed::LastEntry, totals],
         Ok(Some(count)) => {
@@ -143,7 +145,8 @@ fn stream(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     found?.ok_or(CommandError::NoSuchKey)?
 }
 
-/// The maximum number of entries to show, or `None` without `FULL`.
+/// Parses `FULL [COUNT count]`. Returns the maximum number of entries to show, or `None` if `FULL`
+/// is absent.
 fn parse_full(args: Args<'_>) -> Result<Option<usize>, CommandError> {
     match (args.len(), args.is(3, "FULL"), args.is(4, "COUNT")) {
         (3, ..) => Ok(None),
@@ -156,8 +159,9 @@ fn parse_full(args: Args<'_>) -> Result<Option<usize>, CommandError> {
     }
 }
 
-/// Begins a map with this number of fields, and writes those that both forms have. Those of idempotent
-/// producers are added only if the stream has used them, as older clients read the reply by position.
+/// Starts a reply map with `fields` fields, and writes those shared by the short and `FULL` forms
+/// of `XINFO STREAM`. The idempotent producer fields are added only if the stream has used that
+/// feature, because older clients parse the reply by position.
 fn write_summary(reply: &mut Reply<'_>, stream: &Stream<'_>, fields: usize, time: u64) {
     reply.map(fields + stream.producers.as_ref().map_or(0, |_| 6));
     reply.field("length").count(stream.count());

@@ -1,4 +1,4 @@
-//! The commands on streams.
+//! The stream commands, grouped by module:
 //!
 //! ```text
 //!  entries   XADD XDEL XLEN XRANGE XREVRANGE XSETID XTRIM
@@ -12,7 +12,7 @@
 //!  info      XINFO
 //! ```
 //!
-//! They reach a stream through its [handle](aryavarth_keyspace::handles::stream).
+//! All of them access a stream through its [handle](aryavarth_keyspace::handles::stream).
 
 pub(crate) mod claims;
 pub(crate) mod deletion;
@@ -33,7 +33,7 @@ use aryavarth_types::integer;
 use aryavarth_types::listpack::Item;
 use aryavarth_types::stream::{Entry, StreamId};
 
-/// Milliseconds since 1970, for ids.
+/// Returns the command's start time in milliseconds since the Unix epoch, for generating entry IDs.
 fn time_of_day(cx: &Context<'_, '_>) -> u64 {
     let now = cx.beginning();
     u64::try_from(now.time.saturating_sub(now.deviation)).unwrap_or(0)
@@ -43,7 +43,7 @@ fn write_id(reply: &mut Reply<'_>, id: StreamId) {
     let [millis, sequence] = [id.millis, id.sequence].map(integer::Text::of_u64);
     let millis = millis.as_bytes();
     let sequence = sequence.as_bytes();
-    // Each number has up to 20 digits.
+    // The buffer fits two numbers of up to 20 digits each, separated by a hyphen.
     let mut text = [b'-'; 41];
     let end = millis.len() + 1 + sequence.len();
     text[..millis.len()].copy_from_slice(millis);

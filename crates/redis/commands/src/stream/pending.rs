@@ -1,4 +1,5 @@
-//! `XPENDING`: the entries of a group that were delivered and not acknowledged.
+//! `XPENDING`, which reports the entries that were delivered to a consumer group but not yet
+//! acknowledged.
 
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
@@ -55,8 +56,8 @@ fn xpending(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     Ok(())
 }
 
-/// Replies with the number of pending entries, the first and the last id, and the number for each
-/// consumer that has some.
+/// Replies with the total number of pending entries, the lowest and highest pending ID, and a count
+/// for each consumer that owns any.
 fn summarize(group: &Group, reply: &mut Reply<'_>) {
     reply.array(4);
     reply.count(group.pending_count());
@@ -97,7 +98,8 @@ fn list(group: &Group, range: &PendingRange<'_>, now: i64, reply: &mut Reply<'_>
     }
 }
 
-/// The options of `XPENDING`. `None` if there are none.
+/// Parses the range options of `XPENDING`. Returns `None` for the summary form, which takes no
+/// options.
 fn parse_range<'a>(args: Args<'a>, now: i64) -> Result<Option<PendingRange<'a>>, CommandError> {
     match args.len() {
         3 => return Ok(None),

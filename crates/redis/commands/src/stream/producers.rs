@@ -46,16 +46,18 @@ pub(super) const PRODUCER: Argument = arg::one_of(
     ],
 );
 
-/// `IDMP producer message` or `IDMPAUTO producer`.
+/// The parsed `IDMP producer message` or `IDMPAUTO producer` option, which makes an `XADD`
+/// idempotent.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Producer<'a> {
     name: &'a [u8],
-    /// `None` if the fields identify the message.
+    /// The message's idempotency ID, or `None` if it is derived from the entry's fields
+    /// (`IDMPAUTO`).
     message: Option<&'a [u8]>,
 }
 
 impl<'a> Producer<'a> {
-    /// The option at the beginning of `args`, if there is one.
+    /// Parses an `IDMP` or `IDMPAUTO` option at the start of `args`, if one is present.
     pub fn parse(args: Args<'a>) -> Option<Producer<'a>> {
         let message = match args.is(0, "IDMPAUTO") {
             true => None,
@@ -64,7 +66,8 @@ impl<'a> Producer<'a> {
         Some(Producer { name: args.get(1)?, message })
     }
 
-    /// Fails if a name is empty. Returns the number of names.
+    /// Checks that neither the producer ID nor the message ID is empty, and returns the number of
+    /// arguments that follow the option's keyword.
     pub fn check(self) -> Result<usize, CommandError> {
         let (option, what) = match (self.name, self.message) {
             ([], None) => ("IDMPAUTO", "producer"),

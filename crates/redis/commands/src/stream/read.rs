@@ -1,4 +1,5 @@
-//! `XREAD` and `XREADGROUP`: the entries after an id, of one or several streams.
+//! `XREAD` and `XREADGROUP`, which read the entries after a given ID from one or more streams. The
+//! ID argument selects what is returned:
 //!
 //! ```text
 //!  XREAD       $  ─▶ the last id at the time of the call, also if the command then waits
@@ -68,7 +69,7 @@ const NEW_OUTSIDE_GROUP: CommandError = CommandError::text(
 /// A stream that `XREAD` reads.
 struct Read<'a> {
     key: &'a [u8],
-    /// The last id that the client knows.
+    /// The last ID that the client has seen. Only later entries are returned.
     after: StreamId,
 }
 
@@ -79,13 +80,14 @@ fn xread(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
         cx.work().never_wait();
     }
     if request.keys.len() > 1 || request.timeout.is_some() {
-        // The command must not wait if there already is an entry, committed or not.
+        // The command must not block if an entry already exists, even an uncommitted one.
         cx.see_uncommitted();
     }
     let mut reads = Vec::with_capacity(request.keys.len());
     for (key, id) in request.keys.iter().copied().zip(&request.ids) {
         let after = match StreamId::parse(id, 0) {
-            // With several keys, the error of a key precedes that of a later id.
+            // With several keys, a key's type error takes precedence over a later invalid ID, so
+            // only a single-key read can skip the lookup.
             Ok(after) if request.keys.len() == 1 && after != StreamId::MAX => after,
             _ => known_id(cx, key, id)?,
         };
@@ -113,7 +115,8 @@ fn xread(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     Ok(())
 }
 
-/// The last id that the client knows. Fails first if the key has another type.
+/// Resolves an `XREAD` ID argument, including `$` and `+`, to the ID after which reading starts. A
+/// key of the wrong type is reported before an invalid ID.
 fn known_id(cx: &mut Context<'_, '_>, key: &[u8], id: &[u8]) -> Result<StreamId, CommandError> {
     let last_id = cx.stream(key).last_id()?;
     match id {
@@ -124,7 +127,8 @@ fn known_id(cx: &mut Context<'_, '_>, key: &[u8], id: &[u8]) -> Result<StreamId,
     }
 }
 
-/// The request with the id that each `$` means now.
+/// Returns a copy of the request with each `$` replaced by the stream's current last ID, so that a
+/// blocked command resumes from the same position.
 fn with_known_ids(args: Args<'_>, reads: &[Read<'_>]) -> OwnedRequest {
     let first = args.len() - reads.len();
     let ids: Vec<String> = reads.iter().map(|read| read.after.to_string()).collect();

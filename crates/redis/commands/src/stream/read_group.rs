@@ -1,4 +1,4 @@
-//! `XREADGROUP`: entries for one consumer of a group.
+//! `XREADGROUP`, which delivers stream entries to one consumer of a group.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::{write_content, write_entry, write_id};
 
 const NO_GROUP_OPTION: CommandError = CommandError::text("ERR Missing GROUP option for XREADGROUP");
 
-/// Shortest pause, in milliseconds, before a waiting command looks for idle entries again.
+/// Minimum delay, in milliseconds, before a blocked `XREADGROUP` checks for idle entries again.
 const SHORTEST_PAUSE: i64 = 10;
 
 /// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time]
@@ -65,7 +65,8 @@ pub(super) fn xreadgroup(
                 Some(0) => Awaited::Pending(group.into()),
                 _ => Awaited::Group(group.into()),
             });
-            // Without a minimum, an entry can be claimed once it is pending, which is a write.
+            // A timer is only needed with a minimum idle time. Otherwise an entry is claimable as
+            // soon as it becomes pending, and that write wakes the client.
             if let Some(pause) = pause.filter(|_| min_idle > Some(0)) {
                 let pause = Duration::from_millis(pause.max(SHORTEST_PAUSE) as u64);
                 cx.run_again_after(pause, |timeout| request.with_timeout(args, timeout));

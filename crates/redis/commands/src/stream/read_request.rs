@@ -1,4 +1,4 @@
-//! The arguments of `XREAD` and `XREADGROUP`, and their reply.
+//! Argument parsing and reply formatting shared by `XREAD` and `XREADGROUP`.
 
 use std::time::Duration;
 
@@ -24,9 +24,9 @@ const NEGATIVE_IDLE: CommandError =
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reader {
-    /// `XREAD`
+    /// `XREAD`, where a client reads without a consumer group.
     Client,
-    /// `XREADGROUP`
+    /// `XREADGROUP`, where a consumer reads on behalf of a group.
     Group,
 }
 
@@ -34,19 +34,21 @@ pub(super) struct Request<'a> {
     /// The names of the group and of the consumer.
     pub group: Option<(&'a [u8], &'a [u8])>,
     pub delivery: Delivery,
-    /// Maximum number of entries of each stream.
+    /// Maximum number of entries to return per stream.
     pub count: usize,
     pub timeout: Option<BlockTimeout>,
-    /// The number of the argument with the timeout.
+    /// Index of the argument that holds the `BLOCK` timeout.
     timeout_place: usize,
-    /// `CLAIM`: the consumer also gets entries that have been pending for so many milliseconds.
+    /// The `CLAIM` option: the consumer also receives entries that have been pending for at least
+    /// this many milliseconds.
     pub min_idle: Option<i64>,
     pub keys: Vec<&'a [u8]>,
-    /// As many as keys; the last arguments.
+    /// The trailing ID arguments, one for each key.
     pub ids: Vec<&'a [u8]>,
 }
 
-/// The number of words of an option, with its name and its values. `None` for any other word.
+/// Returns how many arguments an option occupies, including its keyword, or `None` if `option` is
+/// not a known keyword.
 fn length(option: &[u8]) -> Option<usize> {
     const OPTIONS: [(&str, usize); 5] =
         [("BLOCK", 2), ("CLAIM", 2), ("COUNT", 2), ("GROUP", 3), ("NOACK", 1)];
@@ -55,8 +57,8 @@ fn length(option: &[u8]) -> Option<usize> {
     found.map(|(_, length)| *length)
 }
 
-/// The number of the first key, which follows `STREAMS`. The value of an option may be the same
-/// word.
+/// Returns the index of the first key, which follows the `STREAMS` keyword. Options are skipped one
+/// by one because an option's value could also be `STREAMS`.
 pub(super) fn first_key(args: &dyn Arguments) -> Option<usize> {
     let mut at = 1;
     while at + 1 < args.count() {
@@ -107,7 +109,7 @@ impl<'a> Request<'a> {
                     request.min_idle = Some(min_idle);
                 }
                 (b"COUNT", Some(count), _) => {
-                    // 0 and negative numbers mean no limit.
+                    // A count of zero or less means no limit.
                     let count = usize::try_from(parse_integer(count)?).unwrap_or(0);
                     request.count = if count == 0 { usize::MAX } else { count };
                 }
@@ -126,9 +128,10 @@ impl<'a> Request<'a> {
         Err(CommandError::Syntax)
     }
 
-    /// The same request with another timeout. `args` are those that were parsed.
+    /// Returns a copy of the request with a different `BLOCK` timeout. `args` must be the arguments
+    /// from which `self` was parsed.
     pub fn with_timeout(&self, args: Args<'_>, timeout: Duration) -> OwnedRequest {
-        // 0 would mean no limit.
+        // Use at least 1 ms, because a timeout of 0 would block forever.
         let millis = timeout.as_millis().max(1).to_string();
         let mut words: Vec<&[u8]> = args.iter().collect();
         words[self.timeout_place] = millis.as_bytes();
@@ -147,7 +150,8 @@ fn unbalanced(reader: Reader) -> CommandError {
     ))
 }
 
-/// Begins the reply of one of several streams. An array of entries must follow.
+/// Starts one stream's section of a multi-stream reply. The caller must write an array of entries
+/// next.
 pub(super) fn begin_part<'p>(parts: &'p mut CountedItems<'_>, key: &[u8]) -> Reply<'p> {
     let mut reply = parts.add();
     if reply.protocol() == Protocol::Two {
@@ -157,7 +161,7 @@ pub(super) fn begin_part<'p>(parts: &'p mut CountedItems<'_>, key: &[u8]) -> Rep
     reply
 }
 
-/// Writes the replies of several streams.
+/// Writes the collected per-stream replies, as an array in RESP2 or a map in RESP3.
 pub(super) fn write_parts(parts: &CountedItems<'_>, reply: &mut Reply<'_>) {
     match reply.protocol() {
         Protocol::Two => parts.write_array(reply),

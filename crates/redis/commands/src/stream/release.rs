@@ -1,4 +1,4 @@
-//! `XNACK`: a consumer gives pending entries back to its group.
+//! `XNACK`, which releases a consumer's pending entries back to its group.
 
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
@@ -84,8 +84,9 @@ fn parse(args: Args<'_>) -> Result<Release, CommandError> {
     Ok(Release { ids: parse_ids(ids.ok_or(NO_IDS)?)?, deliveries, is_forced })
 }
 
-/// The release for which a replica or a backup has got this `XCLAIM`, if it is one:
-/// `XCLAIM key group "" 0 id TIME release RETRYCOUNT count FORCE JUSTID`.
+/// Recognizes the `XCLAIM` form that represents an `XNACK` in replication streams and backups:
+/// `XCLAIM key group "" 0 id TIME release RETRYCOUNT count FORCE JUSTID`. Returns `None` for any
+/// other `XCLAIM`.
 pub(super) fn of_claim(args: Args<'_>) -> Option<Release> {
     let words = [(3, ""), (6, "TIME"), (8, "RETRYCOUNT"), (10, "FORCE"), (11, "JUSTID")];
     if args.len() != 12 || !words.iter().all(|(at, word)| args.is(*at, word)) {

@@ -25,23 +25,23 @@ const NO_THRESHOLD: CommandError =
 const TWO_PRODUCERS: CommandError =
     CommandError::text("ERR syntax error, IDMP/IDMPAUTO specified multiple times");
 
-/// The command that has the options.
+/// The command whose trim options are being parsed: `XADD` or `XTRIM`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trimmer {
     Add,
     Trim,
 }
 
-/// The arguments between the key and the fields.
+/// The options of `XADD` or `XTRIM`, which follow the key and precede any field-value pairs.
 #[derive(Debug)]
 pub(super) struct Options<'a> {
     pub trim: Option<Trim>,
     pub policy: DeletionPolicy,
     pub missing: Missing,
     pub producer: Option<Producer<'a>>,
-    /// The id for `XADD`.
+    /// The ID requested for the new entry. Only `XADD` uses it.
     pub id: NewId,
-    /// The number of the first field.
+    /// Index of the argument at which the field-value pairs start.
     pub fields: usize,
 }
 
@@ -109,12 +109,13 @@ impl<'a> Options<'a> {
             None => None,
             Some(threshold) if is_exact => Some(Trim { threshold, precision: Precision::Exact }),
             Some(threshold) => {
-                // 0 means no limit.
+                // `LIMIT 0` removes the limit on the number of trimmed entries.
                 let limit = Some(limit.unwrap_or(blocks.trim_limit())).filter(|limit| *limit > 0);
                 Some(Trim { threshold, precision: Precision::Blocks { limit } })
             }
         };
-        // Without an id there are no fields either, which the caller refuses.
+        // If the ID is missing, the fields are missing too, and `XADD` rejects the request for that
+        // reason.
         let id = id.unwrap_or(NewId::Automatic);
         Ok(Options { trim, policy: policy.unwrap_or_default(), missing, producer, id, fields: at })
     }

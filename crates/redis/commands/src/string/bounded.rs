@@ -1,4 +1,5 @@
-//! `INCREX`: a counter with bounds and a deadline, as rate limiters need it.
+//! `INCREX`, which increments a counter with optional bounds and an expiration time, as needed by
+//! rate limiters.
 
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
@@ -30,13 +31,13 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("increx", increx)
         arg::token("enx", "ENX").optional(),
     ])];
 
-/// An integer, or a number with a fraction.
+/// A numeric type on which `INCREX` can operate: an integer or a float.
 trait Number: Copy + PartialOrd {
     const ZERO: Self;
     const EVENT: &str;
-    /// Completes `… is not`.
+    /// Describes the type in parse errors, completing the phrase `… is not`.
     const NAME: &str;
-    /// The error if the difference between two values is out of range.
+    /// The error message used when the difference between the old and new values is out of range.
     const OVERFLOW: &str;
 
     fn limits() -> (Self, Self);
@@ -135,15 +136,16 @@ struct Options<'a> {
     increment: Option<Increment>,
     lower: Option<&'a [u8]>,
     upper: Option<&'a [u8]>,
-    /// `SATURATE`: a result beyond a bound becomes that bound. Otherwise nothing changes.
+    /// Whether `SATURATE` was given, which clamps the result to the bounds. Without it, an
+    /// out-of-bounds increment changes nothing.
     saturates: bool,
     lifetime: Lifetime<'a>,
-    /// `ENX`: a key with a deadline keeps it.
+    /// Whether `ENX` was given, which preserves the key's expiration time if it already has one.
     keeps_deadline: bool,
 }
 
 impl<'a> Options<'a> {
-    /// No option may be repeated.
+    /// Parses the options of `INCREX`. Repeating an option is a syntax error.
     fn parse(args: Args<'a>) -> Result<Options<'a>, CommandError> {
         let mut options = Options::default();
         let mut words = args.iter();

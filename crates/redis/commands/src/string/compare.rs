@@ -1,4 +1,5 @@
-//! Comparing a value with another or with its digest: `DELEX DELIFEQ DIGEST`.
+//! Conditional deletion based on a string's value or digest (`DELEX`, `DELIFEQ`), and `DIGEST`,
+//! which computes that digest.
 
 use aryavarth_acl::spec::arg;
 use aryavarth_acl::spec::flags::KeyFlags;
@@ -85,7 +86,8 @@ fn delex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     Ok(())
 }
 
-/// A condition on the value reveals something about it, which needs permission to read.
+/// Returns the key flags for `DELEX`. The conditional form requires read permission because its
+/// result reveals something about the value.
 fn delex_flags(args: &dyn Arguments) -> KeyFlags {
     match args.count() > 2 {
         true => const { KeyFlags::parse("RW access delete") },

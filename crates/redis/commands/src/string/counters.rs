@@ -1,4 +1,5 @@
-//! Counters: `INCR DECR INCRBY DECRBY INCRBYFLOAT`. The key keeps its deadline.
+//! The counter commands `INCR`, `DECR`, `INCRBY`, `DECRBY` and `INCRBYFLOAT`. All of them preserve
+//! the key's expiration time.
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
@@ -54,7 +55,7 @@ fn incrby(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 /// `DECRBY key decrement`
 fn decrby(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let by = parse_integer(&args[2])?;
-    // `i64::MIN` has no opposite. This is an error whatever the value is.
+    // `i64::MIN` cannot be negated, so it is rejected regardless of the stored value.
     if by == i64::MIN {
         return Err(CommandError::because(Overflow::Decrement));
     }

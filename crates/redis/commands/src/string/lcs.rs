@@ -27,10 +27,11 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("lcs", lcs)
         arg::token("withmatchlen", "WITHMATCHLEN").optional(),
     ])];
 
-/// Maximum number of byte pairs that the worker compares itself, which takes some milliseconds.
+/// Maximum product of the two string lengths that is processed on the worker thread, where it takes
+/// a few milliseconds. Larger inputs move to another thread.
 const FEW_PAIRS: usize = 1 << 20;
 
-/// What `LCS` replies.
+/// The form of the `LCS` reply: the subsequence itself, its length, or the matching ranges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Wanted {
     #[default]
@@ -39,7 +40,7 @@ enum Wanted {
     Ranges,
 }
 
-/// Whether the ranges come with their lengths.
+/// Whether the reply includes the length of each matching range (`WITHMATCHLEN`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Lengths {
     #[default]

@@ -1,4 +1,4 @@
-//! Strings, and counters in them.
+//! Commands on string values, including those that treat a string as a counter.
 
 pub(super) mod bounded;
 pub(super) mod compare;

@@ -1,4 +1,5 @@
-//! The options that `SET`, `GETEX` and `MSETEX` share: when to write, and until when.
+//! Parses the write conditions and expiration options shared by `SET`, `GETEX` and `MSETEX`. The
+//! table shows which command accepts each option, and which options are mutually exclusive.
 //!
 //! ```text
 //!            SET   GETEX   MSETEX
@@ -10,7 +11,7 @@
 //!  EX …       ×      ×       ×      these
 //! ```
 //!
-//! As in Redis, an option may be repeated. The last one counts.
+//! As in Redis, an option may be repeated, in which case the last occurrence wins.
 
 use std::mem::discriminant;
 
@@ -20,7 +21,7 @@ use aryavarth_resp::Args;
 use aryavarth_types::digest::{DIGEST_LENGTH, Digest};
 use aryavarth_types::time_to_live::{Base, Expiry, Now, Unit, parse_unit};
 
-/// The command that the options belong to.
+/// The command being parsed, which determines the options that are allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Taker {
     Set,
@@ -28,7 +29,7 @@ pub(crate) enum Taker {
     MSetEx,
 }
 
-/// A condition on the current value.
+/// A comparison against the key's current value or its digest (`IFEQ`, `IFNE`, `IFDEQ` or `IFDNE`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Comparison<'a> {
     Equal(&'a [u8]),
@@ -37,7 +38,7 @@ pub(crate) enum Comparison<'a> {
     DigestUnequal(&'a [u8]),
 }
 
-/// The condition for writing.
+/// The condition that must hold for the value to be written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Condition<'a> {
     #[default]
@@ -47,21 +48,21 @@ pub(crate) enum Condition<'a> {
     Compared(Comparison<'a>),
 }
 
-/// The new deadline of the key.
+/// How a command changes the key's expiration time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Lifetime<'a> {
-    /// No option was given.
+    /// No expiration option was given.
     #[default]
     Unsaid,
-    /// The deadline stays as it is (`KEEPTTL`).
+    /// Keeps the existing expiration time (`KEEPTTL`).
     Kept,
     /// The key no longer expires (`PERSIST`).
     Endless,
-    /// A new deadline (`EX`, `PX`, `EXAT`, `PXAT`).
+    /// Sets a new expiration time (`EX`, `PX`, `EXAT` or `PXAT`).
     Until { amount: &'a [u8], unit: Unit, base: Base },
 }
 
-/// Whether the reply is the old value (`GET`).
+/// Whether `SET` replies with its status or, given the `GET` option, with the previous value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Answer {
     #[default]
@@ -69,7 +70,7 @@ pub(crate) enum Answer {
     OldValue,
 }
 
-/// The parsed options.
+/// The parsed options of `SET`, `GETEX` or `MSETEX`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Options<'a> {
     pub(crate) condition: Condition<'a>,
@@ -88,7 +89,8 @@ enum Word {
     Until(Unit, Base),
 }
 
-/// The words other than [`Word::Until`].
+/// All option keywords except the expiration units, which are parsed separately into
+/// [`Word::Until`].
 const WORDS: [(&str, Word); 9] = [
     ("NX", Word::Absent),
     ("XX", Word::Present),
@@ -121,10 +123,11 @@ impl Word {
 }
 
 impl<'a> Options<'a> {
-    /// Parses the arguments from number `from` on.
+    /// Parses the options starting at argument index `from`.
     ///
     /// # Errors
-    /// [`CommandError::Syntax`].
+    /// Returns [`CommandError::Syntax`] if an option is unknown to the command, lacks its value, or
+    /// conflicts with another option.
     pub(crate) fn parse(
         args: Args<'a>,
         from: usize,
@@ -188,7 +191,7 @@ impl<'a> Options<'a> {
         if compatible { Ok(()) } else { Err(CommandError::Syntax) }
     }
 
-    /// Whether the command depends on the current value or deadline.
+    /// Returns whether these options require reading the key's current value or expiration time.
     pub(crate) fn look_at_the_key(&self) -> bool {
         self.condition != Condition::Always
             || self.lifetime == Lifetime::Kept
@@ -197,10 +200,10 @@ impl<'a> Options<'a> {
 }
 
 impl Condition<'_> {
-    /// Whether the condition holds for this value; `None` if the key does not exist.
+    /// Returns whether the condition holds for `value`, which is `None` if the key does not exist.
     ///
     /// # Errors
-    /// If the given digest is malformed. It is not checked if the key does not exist.
+    /// Fails if the client's digest is malformed. The digest is only validated if the key exists.
     pub(crate) fn holds(self, value: Option<&[u8]>) -> Result<bool, CommandError> {
         match (self, value) {
             (Condition::Always, _) => Ok(true),
@@ -223,13 +226,14 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Whether the condition holds for a value.
+    /// Returns whether `value` satisfies the comparison.
     ///
     /// # Errors
-    /// If the given digest is malformed.
+    /// Fails if the client's digest is malformed.
     pub(crate) fn holds(self, value: &[u8]) -> Result<bool, CommandError> {
         let is = |digest: &[u8]| match Digest::parse(digest) {
-            // As in Redis, only the length is checked.
+            // As in Redis, only the digest's length is validated. Invalid hex digits simply do not
+            // match.
             Err(_) if digest.len() == DIGEST_LENGTH => Ok(false),
             parsed => parsed.map(|digest| digest == Digest::of(value)),
         };
@@ -245,10 +249,11 @@ impl<'a> Comparison<'a> {
 }
 
 impl Lifetime<'_> {
-    /// The deadline from the options, if there is one. `command` is named in errors.
+    /// Returns the absolute expiration time that this option sets, if any. `command` is used in
+    /// error messages.
     ///
     /// # Errors
-    /// If it is not a valid time.
+    /// Fails if the argument is not a valid expiration time.
     pub(crate) fn deadline(
         self,
         now: Now,
@@ -259,10 +264,10 @@ impl Lifetime<'_> {
     }
 }
 
-/// Parses a deadline.
+/// Parses an expiration argument into an absolute timestamp.
 ///
 /// # Errors
-/// If it is not a valid time.
+/// Fails if `amount` is not an integer or does not yield a valid expiration time.
 pub(crate) fn deadline(
     amount: &[u8],
     unit: Unit,

@@ -1,4 +1,4 @@
-//! Parts of strings: `APPEND STRLEN GETRANGE SUBSTR SETRANGE`.
+//! Commands that work on part of a string: `APPEND`, `STRLEN`, `GETRANGE`, `SUBSTR` and `SETRANGE`.
 
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
@@ -62,17 +62,19 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arguments(&[arg::KEY, arg::integer("offset"), arg::string("value")]),
 ];
 
-/// The maximum length of a value that a command may create, in bytes.
+/// Returns the maximum length, in bytes, of a string that the current command may create.
 pub(crate) fn longest(cx: &Context<'_, '_>) -> usize {
     let hot = cx.config().hot();
-    // Backups and files build long strings in pieces, and no limit of clients applies to them.
+    // Replaying a backup or file builds long strings piece by piece, so trusted senders are exempt
+    // from the argument length limit for clients.
     match cx.caller.sender.is_trusted() {
         true => hot.max_value_length(),
         false => hot.max_argument_length().min(hot.max_value_length()),
     }
 }
 
-/// Returns a function that converts a `RangeError`. Its text names the setting that limits the length.
+/// Returns a function that converts a `RangeError` into a command error. If the string is too long,
+/// the message names the setting that imposes the limit.
 fn refusal(cx: &Context<'_, '_>) -> impl Fn(RangeError) -> CommandError + use<> {
     let hot = cx.config().hot();
     let is_own_limit = hot.max_value_length() < hot.max_argument_length();
@@ -103,7 +105,7 @@ fn append(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     Ok(())
 }
 
-/// `GETRANGE key start end`, once `SUBSTR`
+/// `GETRANGE key start end`, also available under its former name `SUBSTR`.
 fn getrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let first = parse_integer(&args[2])?;
     let last = parse_integer(&args[3])?;
@@ -130,7 +132,7 @@ fn setrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     }
     reply.count(cx.string(&args[1]).change(|string| {
         if bytes.is_empty() {
-            // This does not create a missing key.
+            // Writing zero bytes does not create a missing key.
             return Ok((string.len(), None));
         }
         string.write(range::check_offset(offset, bytes.len(), longest).map_err(refusal)?, bytes)?;

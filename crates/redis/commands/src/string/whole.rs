@@ -1,4 +1,5 @@
-//! Whole strings: `GET SET SETNX SETEX PSETEX GETSET GETDEL GETEX MGET MSET MSETNX MSETEX`.
+//! Commands that read or write entire strings: `GET`, `SET`, `SETNX`, `SETEX`, `PSETEX`, `GETSET`,
+//! `GETDEL`, `GETEX`, `MGET`, `MSET`, `MSETNX` and `MSETEX`.
 
 use aryavarth_acl::spec::flags::KeyFlags;
 use aryavarth_acl::spec::{Special, arg, keys};
@@ -168,7 +169,7 @@ fn get(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
     answer_value(cx, &args[1], reply).map(|_| ())
 }
 
-/// Replies with the string at a key, or null.
+/// Replies with the string stored at `key`, or null if the key does not exist.
 #[inline]
 fn answer_value(
     cx: &mut Context<'_, '_>,
@@ -195,8 +196,8 @@ fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
     Ok(())
 }
 
-/// `GET` returns the old value, and a condition on the value reveals something about it. Both need
-/// permission to read.
+/// Returns the key flags for `SET`. The `GET` option and the value comparisons require read
+/// permission because they reveal something about the old value.
 fn set_flags(args: &dyn Arguments) -> KeyFlags {
     const READS: [&[u8]; 5] = [b"get", b"ifeq", b"ifne", b"ifdeq", b"ifdne"];
     match READS.iter().any(|word| keys::any(args, 3, word)) {
@@ -304,7 +305,7 @@ fn getex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     if options.lifetime == Lifetime::Unsaid {
         return Ok(());
     }
-    // Redis looks at the time only if there is something to apply it to.
+    // Redis validates the expiration time only if the key exists, so parse it after the lookup.
     let deadline = options.lifetime.deadline(cx.beginning(), "getex")?;
     if deadline != expires_at {
         cx.set_deadline(&args[1], deadline)?;
@@ -312,7 +313,7 @@ fn getex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     Ok(())
 }
 
-/// `MGET key [key …]`: null for collections, too.
+/// `MGET key [key …]`: replies with null for each key that is missing or does not hold a string.
 fn mget(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     if args.len() > 2 {
         cx.see_uncommitted();
@@ -331,7 +332,7 @@ fn mget(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     Ok(())
 }
 
-/// Writes all pairs, or none if one of them is refused.
+/// Writes all key-value pairs, or none of them if any exceeds a limit.
 fn set_all(cx: &mut Context<'_, '_>, args: Args<'_>) -> CommandResult {
     cx.limits().check_all(args.pairs().map(|(key, value)| (key, value.len())))?;
     args.pairs().try_for_each(|(key, value)| cx.string(key).set(value, None, "set"))

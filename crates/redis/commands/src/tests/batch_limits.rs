@@ -1,4 +1,5 @@
-//! Commands that need more room than the open batch has, while the log refuses batches.
+//! Tests for commands whose writes do not fit in the open batch, including when the log rejects
+//! batches.
 
 use std::sync::atomic::Ordering;
 
@@ -13,10 +14,11 @@ use aryavarth_write_path::BatchError;
 
 use super::client::{Client, run, try_run, with_client};
 
-/// Bytes of an element that fits into a batch only if the batch contains nothing else.
+/// Size in bytes of an element that only fits into an otherwise empty batch.
 const FULL: usize = (MAX_BEFORE_LAST - ELEMENT_OVERHEAD) as usize;
 
-/// Fills the open batch, so that it has room for only `room` more bytes. No other one is begun.
+/// Fills the open batch until only `room` bytes remain, and switches to transaction mode so that no
+/// new batch can be started.
 fn leave_room(cx: &mut Context<'_, '_>, room: u64) {
     cx.mode = Mode::Transaction;
     let (records, bytes) = Probe(cx).queue().gathered();
@@ -25,7 +27,7 @@ fn leave_room(cx: &mut Context<'_, '_>, room: u64) {
     Probe(cx).queue().stage_element(b"filler", Some(&filler));
 }
 
-/// As [`Client::run`], with room for only `room` bytes in the batch.
+/// Runs a command like [`Client::run`], but with only `room` bytes left in the open batch.
 fn run_within(client: &mut Client<'_>, room: u64, words: &[&str]) -> String {
     client.during(words, |cx, args| {
         leave_room(cx, room);
@@ -118,7 +120,7 @@ fn a_command_that_changes_nothing_needs_no_room() {
         ] {
             assert_eq!(reply_to(words), reply, "{words:?}");
         }
-        // The batch is full.
+        // Commands that do write must fail, which confirms that the batch really is full.
         for words in [&["LREM", "list", "0", "1"][..], &["DEL", "list", "hash"]] {
             assert!(reply_to(words).starts_with("ERR too much is written"), "{words:?}");
         }
@@ -138,7 +140,7 @@ fn fill_stream(client: &mut Client<'_>) {
     }
 }
 
-/// Less than the removal of 1000 pending entries needs.
+/// A batch capacity, in bytes, that is too small to remove 1000 pending entries individually.
 const LITTLE_ROOM: u64 = 16 << 10;
 
 #[test]
@@ -170,7 +172,8 @@ fn a_field_that_lacks_room_is_written_with_its_hash() {
     with_client(|client, _| {
         client.run(&["HSET", "hash", "a", &"x".repeat(9000), "b", "2"]);
         let value = "y".repeat(9000);
-        // Enough for one record with the whole hash, but not for the field, a root and an owner.
+        // This leaves enough space to store the whole hash as one record, but not for separate
+        // field, root and owner records.
         let room = 9000 + 2 * ELEMENT_OVERHEAD;
         assert_eq!(run_within(client, room, &["HSET", "hash", "a", &value]), ":0\r\n");
         assert_eq!(client.run(&["HGET", "hash", "a"]), format!("$9000\r\n{value}\r\n"));

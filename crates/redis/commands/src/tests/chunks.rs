@@ -1,4 +1,4 @@
-//! Commands read only the chunks of a long string that they need.
+//! Tests that commands read only the chunks they need from a long string.
 
 use aryavarth_keyspace::handles::probe::Probe;
 use aryavarth_types::elements::{Part, position_suffix};

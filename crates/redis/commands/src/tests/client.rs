@@ -1,4 +1,4 @@
-//! A client that calls commands directly.
+//! A test client that calls command handlers directly, without a server.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -26,7 +26,8 @@ pub struct Client<'s> {
 }
 
 impl Client<'_> {
-    /// Calls `run` in place of the command.
+    /// Sets up the execution context for the request `words`, and calls `run` instead of the
+    /// command's handler.
     pub fn during<R>(
         &mut self,
         words: &[&str],
@@ -47,7 +48,7 @@ impl Client<'_> {
         run(&mut Context::new(&mut self.access, &mut call, caller, find(args), Mode::Single), args)
     }
 
-    /// The reply of a command that must succeed.
+    /// Runs a command and returns its RESP-encoded reply. Panics if the command fails.
     pub fn run(&mut self, words: &[&str]) -> String {
         self.during(words, run)
     }
@@ -63,7 +64,7 @@ fn find(args: Args<'_>) -> &'static Command {
     command.declared_subcommands.iter().find(|sub| args.is(1, sub.name)).unwrap_or(command)
 }
 
-/// Runs a command as a worker does, and returns its reply.
+/// Runs a command the way a worker thread would, and returns its RESP-encoded reply.
 pub fn try_run(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result<String, CommandError> {
     let mode = cx.mode;
     let mut bytes = Vec::new();
@@ -77,12 +78,13 @@ pub fn run(cx: &mut Context<'_, '_>, args: Args<'_>) -> String {
     try_run(cx, args).unwrap()
 }
 
-/// Calls `test` with a client of new data, and with the flag that makes the log refuse batches.
+/// Calls `test` with a client for an empty store, and a flag that makes the log reject batches when
+/// set.
 pub fn with_client(test: impl FnOnce(&mut Client<'_>, &AtomicBool)) {
     with_log(RefusingLog::new, |client, log| test(client, &log.refuses));
 }
 
-/// Calls `test` with a client of new data whose log `create` returns.
+/// Calls `test` with a client for an empty store that uses the log built by `create`.
 pub fn with_log<L: Log + 'static>(
     create: impl FnOnce(KvStore) -> L,
     test: impl FnOnce(&mut Client<'_>, &L),

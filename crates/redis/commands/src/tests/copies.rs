@@ -1,22 +1,25 @@
-//! Commands that read a collection with uncommitted changes while they commit batches.
+//! Tests for commands that commit batches partway through copying a collection that has uncommitted
+//! changes.
 
 use aryavarth_keyspace::handles::probe::Probe;
 
 use super::client::{Client, with_log};
 use super::stepped_log::{Commit, SteppedLog};
 
-/// Number of elements of the source. A copy commits a batch after the first third of them.
+/// Number of elements in the source collection. Copying it commits a batch about a third of the way
+/// through.
 const LENGTH: usize = 1200;
-/// Number of other effects in the open batch, which is proposed at 8192.
+/// Number of writes in the open batch before the copy starts. A batch is proposed when it
+/// reaches 8192.
 const FILLED: usize = 8150;
 
-/// The commands for one type. `#` stands for a number.
+/// The command templates that test one data type. `#` is a placeholder for a number.
 struct Case {
     add: &'static str,
     changes: &'static [&'static str],
-    /// Each of them writes a copy of `source` to `target`.
+    /// Commands that each copy `source` to `target`.
     copies: &'static [&'static str],
-    /// `?` stands for the key.
+    /// Read commands used to compare the source with its copy. `?` is a placeholder for the key.
     reads: &'static [&'static str],
 }
 
@@ -58,7 +61,8 @@ fn run(client: &mut Client<'_>, line: &str) -> String {
     client.run(&line.split(' ').collect::<Vec<_>>())
 }
 
-/// Runs a line for each number. The numbers are long, so that the collection is a large one.
+/// Runs the command template `line` once per number. Member names are zero-padded so that the
+/// collection uses the large representation.
 fn run_each(client: &mut Client<'_>, line: &str, numbers: impl Iterator<Item = usize>) {
     for number in numbers {
         let line = line.replace("r#", &format!("r{number:070}"));
@@ -66,7 +70,7 @@ fn run_each(client: &mut Client<'_>, line: &str, numbers: impl Iterator<Item = u
     }
 }
 
-/// Adds effects to the open batch until it has [`FILLED`].
+/// Pads the open batch until it contains [`FILLED`] writes.
 fn fill(client: &mut Client<'_>) {
     client.during(&["EXISTS"], |cx, _| {
         let state = Probe(cx).queue();

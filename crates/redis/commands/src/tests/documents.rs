@@ -1,4 +1,5 @@
-//! Large JSON documents behave like small ones, and a command costs what it changes.
+//! Tests that large JSON documents behave like small ones, and that a command's cost depends on the
+//! size of its change rather than of the document.
 
 mod generator;
 
@@ -14,16 +15,17 @@ use self::generator::Generator;
 use super::client::{Client, try_run, with_client};
 use super::stepped_log::propose;
 
-/// The bytes of a record besides its key and its value, about.
+/// Approximate overhead of a log record in bytes, excluding its key and value.
 const RECORD_HEADER: usize = 28;
 
-/// Runs a command, whose words lack the key. Returns its reply or its error.
+/// Runs a command with `key` inserted as its first argument, and returns the reply or error as
+/// text.
 fn call(client: &mut Client<'_>, key: &str, words: &[impl AsRef<str>]) -> String {
     let mut words: Vec<_> =
         words.iter().map(|it| if it.as_ref() == "KEY" { key } else { it.as_ref() }).collect();
     words.insert(1, key);
     let outcome = client.during(&words, |cx, args| {
-        // As in a transaction, long work stays on this thread.
+        // Transaction mode keeps long-running work on this thread.
         cx.mode = Mode::Transaction;
         try_run(cx, args)
     });
@@ -36,7 +38,7 @@ fn text(client: &mut Client<'_>, key: &str) -> Option<String> {
     reply.lines().nth(1).map(str::to_owned)
 }
 
-/// Stores a text of any length as one record, as earlier builds did.
+/// Stores a JSON document as a single record regardless of its length, as earlier builds did.
 fn store_undivided(client: &mut Client<'_>, key: &str, text: &str) {
     let tag = ValueType::Module(ModuleType::of::<Json>()).tag();
     let effect = Effect::Set { value: &Json::record(text.as_bytes()), tag, expires_at: None };
@@ -45,7 +47,8 @@ fn store_undivided(client: &mut Client<'_>, key: &str, text: &str) {
         .unwrap();
 }
 
-/// Checks the nodes, and returns whether the document has any.
+/// Returns whether the document is stored as a tree, and if so asserts that its nodes are
+/// consistent.
 fn verify(client: &mut Client<'_>, key: &str) -> bool {
     propose(client);
     let found = client.during(&["JSON.GET", key], |cx, _| {
@@ -62,7 +65,8 @@ fn verify(client: &mut Client<'_>, key: &str) -> bool {
     true
 }
 
-/// The commands for replicas in the open batch, from this note on.
+/// Returns the replication commands recorded in the open batch, starting at the note with index
+/// `first`.
 fn described(client: &mut Client<'_>, first: usize) -> Vec<u8> {
     let notes = client.queue().notes()[first..].iter();
     let packed = notes.flat_map(|note| match note {
@@ -80,8 +84,9 @@ fn with_feed(test: impl FnOnce(&mut Client<'_>)) {
     });
 }
 
-/// Runs a command on `tree`, on an undivided copy with the text `before`, and through the description
-/// on `replica`. Returns the new text.
+/// Runs a command on the key `tree` and on a single-record copy of `before`, and replays the
+/// resulting replication commands on the key `replica`. Asserts that all three agree, and returns
+/// the new JSON text.
 fn compare(
     client: &mut Client<'_>,
     before: &str,
@@ -174,7 +179,8 @@ fn containers_grow_and_shrink_by_several_levels() {
     });
 }
 
-/// Checks the average cost of each line. `#` is a number below `count`.
+/// Asserts that each command in `lines` logs, replicates and reads only a small amount on average.
+/// `#` is a placeholder for a number below `count`.
 fn check_costs(document: &str, count: usize, lines: &[&str]) {
     const ROUNDS: usize = 100;
     with_feed(|client| {

@@ -1,4 +1,4 @@
-//! Reads of elements while some of the changes are not committed.
+//! Tests for reading the elements of large collections that have uncommitted changes.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -11,7 +11,7 @@ use aryavarth_types::list::End;
 use super::client::{Client, run, try_run, with_client, with_log};
 use super::stepped_log::{Commit, SteppedLog, propose};
 
-/// Items of the large list `list`.
+/// Returns the items in the index range `places` of the large list stored at `list`.
 fn items(client: &mut Client<'_>, places: Range<usize>, first: End) -> Vec<String> {
     texts(
         client.during(&["LLEN", "list"], |cx, _| Probe(cx).items(b"list", places, first)).unwrap(),
@@ -22,7 +22,7 @@ fn texts(items: Vec<Vec<u8>>) -> Vec<String> {
     items.into_iter().map(|item| String::from_utf8(item).unwrap()).collect()
 }
 
-/// Compares parts of the list with those of `expected`, in both directions.
+/// Asserts that several ranges of the list match `expected` when read in either direction.
 fn check(client: &mut Client<'_>, expected: &[String]) {
     let length = expected.len();
     for places in [0..length, 0..3, 0..80, 1..length, 30..35, 10..90, length - 3..length] {
@@ -70,7 +70,7 @@ fn uncommitted_changes_are_merged_with_committed_elements() {
     });
 }
 
-/// Compares the items that are found one by one, from each end on, with `expected`.
+/// Walks the list one item at a time from each end, and asserts that the items match `expected`.
 fn check_neighbors(client: &mut Client<'_>, expected: &[String]) {
     for first in [End::Left, End::Right] {
         let items = client.during(&["LLEN", "list"], |cx, _| Probe(cx).neighbors(b"list", first));
@@ -84,7 +84,8 @@ fn check_neighbors(client: &mut Client<'_>, expected: &[String]) {
 
 type Change = (&'static [&'static str], fn(&mut Vec<String>));
 
-/// Changes next to both ends of a list.
+/// Commands that modify a list at or near its ends, each paired with the equivalent change to the
+/// model.
 const CHANGES: [Change; 8] = [
     (&["LPUSH", "list", "first"], |items| items.insert(0, "first".to_owned())),
     (&["LPOP", "list", "4"], |items| drop(items.drain(..4))),
@@ -109,7 +110,8 @@ fn single_elements_are_found_next_to_uncommitted_changes() {
         for (command, change) in CHANGES {
             client.run(command);
             change(&mut expected);
-            // The change is in the open batch, in flight, applied, and complete.
+            // Check the list at every stage of the change's batch: open, in flight, applied and
+            // complete.
             check_neighbors(client, &expected);
             propose(client);
             check_neighbors(client, &expected);
@@ -139,7 +141,8 @@ fn single_items_are_popped_next_to_uncommitted_changes() {
         let mut push = vec!["RPUSH", "list"];
         push.extend(expected.iter().map(String::as_str));
         client.run(&push);
-        // The change is in the open batch, in flight, applied, or complete.
+        // `steps` selects how far the change's batch has progressed: open, in flight, applied or
+        // complete.
         for steps in 0..4 {
             for (command, change) in CHANGES {
                 log.commit_all(client);
@@ -189,7 +192,7 @@ fn each_member_is_popped_once_while_changes_are_uncommitted() {
     with_client(|client, _| {
         let mut members: BTreeSet<String> = (0..200).map(|n| format!("member {n}")).collect();
         members.insert("x".repeat(9000));
-        // The long one is first, so the set is large from the start.
+        // Add the long member first, so that the set uses the large representation from the start.
         for (number, member) in members.iter().rev().enumerate() {
             client.run(&["SADD", "set", member]);
             if number == 100 {
@@ -220,7 +223,8 @@ fn many_random_elements_are_read_on_another_thread() {
             client.run(&add);
         }
         commit(client);
-        // Up to half of the members are drawn, and more are found by rank.
+        // The counts cover both strategies: random sampling for up to half of the members, and
+        // lookup by rank for more.
         for (count, is_long) in [("10000", false), ("10001", true), ("20000", true)] {
             let has_moved = client.during(&["SRANDMEMBER", "set", count], |cx, args| {
                 let result = try_run(cx, args);
@@ -246,7 +250,7 @@ fn the_root_is_read_again_if_it_has_uncommitted_changes() {
         client.run(&["SADD", "set", &"x".repeat(9000), "a"]);
         commit(client);
         assert_eq!(is_member(client), ":1\r\n");
-        // The queue remains locked.
+        // The write queue is still locked at this point.
         client.run(&["DEL", "set"]);
         assert_eq!(is_member(client), ":0\r\n");
         commit(client);

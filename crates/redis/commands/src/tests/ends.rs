@@ -13,7 +13,7 @@ fn bulk(text: &str) -> String {
     format!("${}\r\n{text}\r\n", text.len())
 }
 
-/// The items of the list `l`, which are all different.
+/// A model of the list `l`, whose items are all distinct.
 #[derive(Clone)]
 struct Queue(VecDeque<String>);
 
@@ -24,7 +24,7 @@ impl Queue {
         let is_left = random.bool();
         let outermost = if is_left { 0 } else { items.len() - 1 };
         match random.u8(..20) {
-            // The list must not become empty: it would be small afterwards.
+            // Never empty the list, because it would be recreated in the small representation.
             0..11 if items.len() > 2 => {
                 let popped = client.run(&[if is_left { "LPOP" } else { "RPOP" }, "l"]);
                 assert_eq!(popped, bulk(&items.remove(outermost).unwrap()));
@@ -57,7 +57,7 @@ impl Modeled for Queue {
         Queue([long, "a".to_owned(), "b".to_owned()].into())
     }
 
-    /// Several, as a rollback drops the cache.
+    /// Makes several changes in a row so that the cache is exercised before a rollback drops it.
     fn change(&mut self, client: &mut Client<'_>, random: &mut Rng) {
         (0..3).for_each(|_| self.change_once(client, random));
     }
@@ -76,7 +76,7 @@ fn the_outermost_item_is_popped_beside_inserted_ones() {
     compare::<Queue>();
 }
 
-/// The stream `s` as one value.
+/// A model of the capped stream `s`, held in memory as a single value.
 #[derive(Clone, Default)]
 struct Capped(Stream<'static>);
 
@@ -105,7 +105,7 @@ impl Capped {
 impl Modeled for Capped {
     fn create(client: &mut Client<'_>) -> Capped {
         let mut stream = Capped::default();
-        // Because of this entry, the stream is large.
+        // The first entry is long enough to force the stream into the large representation.
         let trim = Trim { threshold: Threshold::Length(1), precision: Precision::Exact };
         stream.add(client, 5000, trim);
         stream
@@ -126,7 +126,7 @@ impl Modeled for Capped {
             0 => Precision::Exact,
             _ => Precision::Blocks { limit: Some(BlockSize::LARGEST.trim_limit()) },
         };
-        // A block has about six entries.
+        // At 600 bytes each, about six entries fit in a block.
         self.add(client, 600, Trim { threshold, precision });
     }
 

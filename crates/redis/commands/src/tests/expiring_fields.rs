@@ -1,4 +1,4 @@
-//! A hash is read while its expired fields are removed.
+//! Tests reading a hash while its expired fields are removed concurrently.
 
 use aryavarth::WriteBatch;
 use aryavarth_keyspace::Data;
@@ -9,8 +9,8 @@ use aryavarth_types::elements::{ElementRef, Part};
 
 use super::client::with_client;
 
-/// Removes the fields that expire from the store, as the server does while a command reads on
-/// another thread.
+/// Deletes the fields that have an expiration time directly from the store, as the server may do
+/// while a command is reading on another thread.
 fn remove_expiring(data: &Data) {
     let mut batch = WriteBatch::new();
     for key in data.databases().elements().range(..).keys() {

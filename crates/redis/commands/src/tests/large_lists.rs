@@ -1,11 +1,11 @@
-//! The positions of the items of large lists.
+//! Tests for how large lists assign storage positions to their items.
 
 use aryavarth_keyspace::handles::probe::Probe;
 use aryavarth_types::list::End;
 
 use super::client::{Client, try_run, with_client};
 
-/// The positions of the first and the last item of the large list `list`.
+/// Returns the storage positions of the first and last items of the large list stored at `list`.
 fn positions(client: &mut Client<'_>) -> [u64; 2] {
     client.during(&["LRANGE", "list", "0", "-1"], |cx, _| {
         [End::Left, End::Right].map(|end| Probe(cx).position(b"list", end).unwrap())

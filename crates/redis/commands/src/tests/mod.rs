@@ -1,4 +1,5 @@
-//! Commands without a server: what they read and write. The golden scripts of the server check their replies.
+//! Tests that run commands without a server to check what they read and write. Replies are covered
+//! by the server's golden scripts.
 
 mod batch_limits;
 mod chunks;

@@ -1,6 +1,6 @@
-//! Random changes of a large sorted set and of a large stream, compared with a map and a set. Their
-//! batches are proposed, refused, applied and completed at random moments, and some changes are
-//! rolled back.
+//! Model-based tests that apply random changes to a large sorted set and a large stream, and
+//! compare them with an in-memory map and set. Batches are proposed, rejected, applied and
+//! completed at random points, and some changes are rolled back.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -9,12 +9,12 @@ use fastrand::Rng;
 use super::client::{Client, with_log};
 use super::stepped_log::{Commit, Modeled, SteppedLog, compare, propose};
 
-/// A member because of which the sorted set is large.
+/// Returns a member that is long enough to force a collection into the large representation.
 fn long_member() -> String {
     "x".repeat(5000)
 }
 
-/// The scores of the members of the sorted set `z`.
+/// A model of the sorted set `z`, mapping each member to its score.
 type Model = BTreeMap<String, u8>;
 
 fn add(client: &mut Client<'_>, model: &mut Model, member: &str, score: u8) {
@@ -27,7 +27,8 @@ fn remove(client: &mut Client<'_>, model: &mut Model, member: &str) {
     assert_eq!(removed, format!(":{}\r\n", u8::from(model.remove(member).is_some())));
 }
 
-/// Pops the member with the lowest or the highest score, unless the set needs it to stay large.
+/// Pops the lowest or highest member, unless that is the long member that keeps the set in the
+/// large representation.
 fn pop(client: &mut Client<'_>, model: &mut Model, random: &mut Rng) {
     let sorted = model.iter().map(|(member, score)| (*score, member.clone()));
     let (command, popped) = match random.bool() {
@@ -42,7 +43,8 @@ fn pop(client: &mut Client<'_>, model: &mut Model, random: &mut Rng) {
     model.remove(&member);
 }
 
-/// Asks for a count, a rank, the member with a rank, or random members.
+/// Runs one randomly chosen query (a count, a rank, a lookup by rank, or a random sample) and
+/// checks its reply against the model.
 fn check(client: &mut Client<'_>, model: &Model, random: &mut Rng) {
     let mut sorted: Vec<(u8, &str)> =
         model.iter().map(|(member, score)| (*score, member.as_str())).collect();
@@ -73,7 +75,7 @@ fn check(client: &mut Client<'_>, model: &Model, random: &mut Rng) {
     }
 }
 
-/// Changes some members, and takes these changes back.
+/// Changes a few members, checks the result, and then rolls the changes back.
 fn roll_back(client: &mut Client<'_>, model: &Model, random: &mut Rng) {
     let savepoint = client.queue().savepoint();
     let mut changed = model.clone();
@@ -118,7 +120,7 @@ fn run(seed: u64, commit: Commit) {
                 }
             }
             log.commit_all(client);
-            // The owner, and two elements for each member.
+            // The store should hold one owner record plus two elements per member.
             let elements = client
                 .access
                 .data()
@@ -137,7 +139,7 @@ fn ranks_are_those_of_a_map_while_batches_are_applied() {
     (8..10).for_each(|seed| run(seed, Commit::AtOnce));
 }
 
-/// Checks that a command returns each of 11 elements equally often.
+/// Asserts that `command` returns each of 11 elements with roughly equal frequency.
 fn check_chances(client: &mut Client<'_>, command: &[&str]) {
     let mut picked = HashMap::new();
     for _ in 0..5500 {
@@ -156,7 +158,7 @@ fn all_elements_have_the_same_chance() {
             add(client, &mut model, &long_member(), 0);
             (0..8).for_each(|number| add(client, &mut model, &number.to_string(), number));
             log.commit_all(client);
-            // Two batches are in flight, one of them applied. A third one is open.
+            // Set up three batches: two in flight, of which one is applied, and one still open.
             for batch in 0..3_u8 {
                 remove(client, &mut model, &batch.to_string());
                 add(client, &mut model, &format!("new{batch}"), 1);
@@ -192,11 +194,11 @@ fn fields_that_expire_have_the_same_chance() {
     );
 }
 
-/// The entries of the stream `s`, by the first part of their ids.
+/// A model of the stream `s`, which identifies entries by the millisecond part of their IDs.
 #[derive(Clone, Default)]
 struct Entries {
     ids: BTreeSet<u64>,
-    /// The highest id that an entry has or had.
+    /// The highest ID ever added, even if that entry has since been deleted.
     last: u64,
 }
 
@@ -213,7 +215,7 @@ impl Entries {
 impl Modeled for Entries {
     fn create(client: &mut Client<'_>) -> Entries {
         let mut entries = Entries::default();
-        // Because of this entry, the stream is large.
+        // This entry is long enough to force the stream into the large representation.
         entries.append(client, 5000);
         entries
     }
@@ -221,7 +223,7 @@ impl Modeled for Entries {
     /// Adds an entry, removes the last one, or removes all but two.
     fn change(&mut self, client: &mut Client<'_>, random: &mut Rng) {
         match random.u8(..12) {
-            // A few entries fill a block.
+            // Use long entries so that blocks fill up quickly.
             0..7 => self.append(client, 1000),
             7..11 => {
                 let Some(last) = self.ids.pop_last() else { return };
@@ -243,7 +245,8 @@ impl Modeled for Entries {
     }
 }
 
-/// The queue remembers the last block of a stream. If it were wrong, entries would be out of order.
+/// The write queue caches the last block of a stream. If a rollback left that cache stale, entries
+/// would be stored out of order.
 #[test]
 fn entries_are_added_to_the_last_block_after_changes_are_taken_back() {
     compare::<Entries>();

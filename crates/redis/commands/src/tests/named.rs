@@ -1,11 +1,11 @@
-//! Commands that name an element once write the same as those that name it twice, which compare two
-//! collections.
+//! Tests that single-element commands write the same records as the multi-element code path, which
+//! diffs two collections. Naming the same element twice forces the latter path.
 
 use aryavarth_keyspace::handles::probe::Probe;
 
 use super::client::{Client, with_client};
 
-/// Length of the part of a key that identifies its collection.
+/// Length in bytes of the key prefix that identifies an element's collection.
 const ID: usize = 12;
 
 /// Commands without their keys, and the number of records that each of them changes.
@@ -28,7 +28,8 @@ const CHANGES: &[(&[&str], usize)] = &[
     (&["ZREM", "missing"], 0),
 ];
 
-/// Runs a command. Returns its reply, and the keys and effects of its changes.
+/// Runs a command and returns its reply, along with the key and effect of each record that it
+/// wrote.
 fn run(client: &mut Client<'_>, words: &[&str]) -> (String, Vec<(Vec<u8>, String)>) {
     let reply = client.run(words);
     let changes = client.during(&["EXISTS"], |cx, _| {

@@ -1,4 +1,5 @@
-//! A log for tests in which batches are in flight.
+//! A test log that keeps batches in flight until the test advances them, and a model-checking
+//! harness built on it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,15 +11,15 @@ use aryavarth_write_path::{Accepted, BatchError, BatchNumber, Log, Proposed, Que
 use fastrand::Rng;
 use parking_lot::Mutex;
 
-/// When the log commits a batch.
+/// Controls whether the test log commits a batch as soon as it is proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Commit {
     AtOnce,
-    /// When the test has applied and completed the batch.
+    /// The batch stays in flight until the test explicitly applies and completes it.
     Later,
 }
 
-/// A log whose batches are applied and completed when a test says so.
+/// A log whose batches are applied and completed step by step under the control of a test.
 pub struct SteppedLog {
     store: KvStore,
     commit: Commit,
@@ -28,7 +29,7 @@ pub struct SteppedLog {
 
 struct InFlight {
     number: BatchNumber,
-    /// `None` if the batch is applied, or was refused.
+    /// The batch waiting to be applied, or `None` if it was already applied or was rejected.
     pending: Option<Arc<Proposed>>,
 }
 
@@ -67,7 +68,7 @@ impl SteppedLog {
         }
     }
 
-    /// Completes the oldest batch if it is applied, or was refused.
+    /// Completes the oldest in-flight batch, provided that it has been applied or rejected.
     pub fn complete(&self, client: &mut Client<'_>) {
         let mut in_flight = self.in_flight.lock();
         let Some(InFlight { number, pending: None }) = in_flight.front() else { return };
@@ -77,7 +78,7 @@ impl SteppedLog {
         client.access.data().queues_for_tests().of(QueueId::FIRST).completed(number);
     }
 
-    /// Refuses the open batch.
+    /// Proposes the open batch and makes the log reject it.
     pub fn refuse(&self, client: &mut Client<'_>) {
         self.refuses.store(true, Ordering::Relaxed);
         propose(client);
@@ -108,8 +109,8 @@ pub trait Modeled: Clone {
     fn check(&self, client: &mut Client<'_>);
 }
 
-/// Compares a collection with its model while batches are proposed, refused, applied and completed at
-/// random moments, and some changes are rolled back.
+/// Checks a collection against its model while batches are proposed, rejected, applied and
+/// completed at random points, and some changes are rolled back.
 pub fn compare<M: Modeled>() {
     (0..8).for_each(|seed| compare_with_seed::<M>(seed, Commit::Later));
     (8..10).for_each(|seed| compare_with_seed::<M>(seed, Commit::AtOnce));

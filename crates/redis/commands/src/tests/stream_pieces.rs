@@ -1,5 +1,5 @@
-//! A large stream stores its blocks in pieces. They must add up to the blocks of a small stream,
-//! and a command must write few of them.
+//! Tests for large streams, whose blocks are stored in pieces. Joining the pieces must produce the
+//! same blocks as the small representation, and each command must write only a few pieces.
 
 use aryavarth_keyspace::handles::stream::{EntryRange, Needed};
 use aryavarth_types::stream::{Precision, Stream, StreamId, Threshold, Trim};
@@ -27,7 +27,7 @@ fn encoded(stream: &Stream<'static>) -> Vec<u8> {
     bytes
 }
 
-/// The stream `s` as one value.
+/// A model of the stream `s`, held in memory as a single value.
 #[derive(Clone, Default)]
 struct Whole(Stream<'static>);
 

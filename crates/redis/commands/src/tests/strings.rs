@@ -1,4 +1,4 @@
-//! Long strings beside a model, and the bytes that their changes add to a batch.
+//! Tests that check long strings against a model and measure how many bytes each change writes.
 
 use aryavarth_keyspace::handles::probe::Probe;
 use aryavarth_types::hyperloglog::HyperLogLog;
@@ -8,7 +8,7 @@ use fastrand::Rng;
 use super::client::{Client, with_client};
 use super::stepped_log::{Modeled, compare, propose};
 
-/// Bytes of a record in the log besides its key and its value, rounded up.
+/// Overhead of a log record in bytes, excluding its key and value, rounded up.
 const RECORD_OVERHEAD: u64 = 32;
 
 fn run(client: &mut Client<'_>, line: &str) -> String {
@@ -23,7 +23,7 @@ fn bulk(bytes: &[u8]) -> String {
     format!("${}\r\n{}\r\n", bytes.len(), str::from_utf8(bytes).unwrap())
 }
 
-/// The mean bytes of `count` commands, each in its own batch.
+/// Runs `count` commands, each in its own batch, and returns the average number of bytes written.
 fn mean_bytes(client: &mut Client<'_>, count: u64, line: impl Fn(u64) -> String) -> u64 {
     let written = (0..count).map(|number| {
         propose(client);
@@ -67,7 +67,7 @@ impl Modeled for Text {
         assert_eq!(run(client, &format!("GETRANGE s {from} {to}")), bulk(part));
         let ones: u32 = part.iter().map(|byte| byte.count_ones()).sum();
         assert_eq!(run(client, &format!("BITCOUNT s {from} {to}")), format!(":{ones}\r\n"));
-        // The second bit of a letter is its first 1.
+        // The first set bit of an ASCII letter is at bit offset 1.
         let one = part.iter().position(|it| *it != 0).map_or(-1, |at| (from + at) as i64 * 8 + 1);
         assert_eq!(run(client, &format!("BITPOS s 1 {from} {to}")), format!(":{one}\r\n"));
     }
@@ -137,7 +137,7 @@ fn a_hyperloglog_keeps_its_bytes_and_writes_little_at_each_size() {
             assert_eq!(run(client, "PFCOUNT s"), format!(":{}\r\n", model.estimate().unwrap()));
             assert_eq!(run(client, "GETRANGE s 1 3"), bulk(b"YLL"));
             if round % 5 == 0 {
-                // Fragments become chunks.
+                // `SETRANGE` converts the value's storage from fragments to chunks.
                 run(client, "SETRANGE s 0 H");
             }
         }

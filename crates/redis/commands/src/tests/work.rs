@@ -1,18 +1,19 @@
-//! Commands read and write only the elements that they need, however large the collections are.
+//! Tests that commands read and write only the elements they need, regardless of the collection's
+//! size.
 
 use super::client::{Client, with_client};
 
-/// Number of elements of each large collection.
+/// Number of elements in each large test collection.
 const MANY: usize = 3000;
-/// Elements that a command may read that needs a few.
+/// Maximum number of element reads allowed for a command that should need only a few.
 const FEW: usize = 60;
 
 fn commit(client: &mut Client<'_>) {
     client.queue().propose_gathered();
 }
 
-/// Runs a command several times, each time with some of `rest`: with many arguments, it would run on
-/// another thread, which this server does not have.
+/// Runs the command `words` once for each chunk of the arguments in `rest`. A single call with too
+/// many arguments would be moved to a background thread, which these tests do not provide.
 fn run_with(client: &mut Client<'_>, words: &[&str], rest: impl Iterator<Item = String>) {
     let rest: Vec<String> = rest.collect();
     for some in rest.chunks(3000) {
@@ -22,7 +23,7 @@ fn run_with(client: &mut Client<'_>, words: &[&str], rest: impl Iterator<Item = 
     }
 }
 
-/// The reply to a command, and the number of elements that it has read.
+/// Runs a command and returns its reply and the number of elements that it read.
 fn reads(client: &mut Client<'_>, command: &str) -> (String, usize) {
     let words: Vec<&str> = command.split(' ').collect();
     let reply = client.run(&words);
@@ -72,7 +73,7 @@ fn sets_are_combined_in_proportion_to_the_smallest_one() {
         check_reads(client, &commands);
         commit(client);
         check_reads(client, &commands);
-        // One change is committed, and one is not.
+        // Change the sets and check the results with a mix of committed and uncommitted changes.
         client.run(&["SREM", "large", "5"]);
         client.run(&["ZADD", "sorted", "1", "x"]);
         let changed = [("SINTER small large", "7"), ("ZINTER 2 sorted zsmall", "x 5 7")];
@@ -83,7 +84,7 @@ fn sets_are_combined_in_proportion_to_the_smallest_one() {
     });
 }
 
-/// A difference reads each set at most once, and searches it as often.
+/// Computing a set difference scans each set at most once, with at most as many lookups.
 #[test]
 fn a_difference_reads_each_set_once() {
     with_client(|client, _| {
@@ -157,7 +158,7 @@ fn a_few_random_elements_may_repeat() {
     });
 }
 
-/// Runs a command on a stream, which may write this number of bytes.
+/// Runs a stream command and asserts that it writes at most 8 records and `most` bytes.
 fn check_written(client: &mut Client<'_>, command: &str, most: u64) -> String {
     let words: Vec<&str> = command.split(' ').collect();
     let reply = client.run(&words);

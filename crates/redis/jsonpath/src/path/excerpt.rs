@@ -1,25 +1,26 @@
-//! Lets a path run on an excerpt of a document.
+//! Evaluates a path on an excerpt of a document, so that only the part that the path can match has
+//! to be loaded.
 
 use std::ops::Range;
 
 use super::{Path, Step};
 use crate::array::position;
 
-/// The children of a value that one step can match.
+/// The subset of a value's children that one step of a path can match.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cover<'p> {
     Name(&'p str),
-    /// It may be the length of the array.
+    /// A single array element. The index equals the array's length if it is out of range.
     Index(usize),
     Names(Vec<&'p str>),
     Slice(Range<usize>),
-    /// Any child. A filter can also match a string itself.
+    /// Any child may match. A filter applied to a string can also match the string itself.
     All,
 }
 
 impl Path {
-    /// The cover of the step with this number, for a value with `length` children. `None` behind the
-    /// last step.
+    /// Returns which children the step at index `step` can match in a value with `length` children,
+    /// or `None` if the path has no such step.
     pub fn cover(&self, step: usize, length: usize) -> Option<Cover<'_>> {
         let place = |index| position(index, length);
         Some(match self.steps.get(step)? {
@@ -39,8 +40,9 @@ impl Path {
         })
     }
 
-    /// The steps from this one on, for an excerpt with only the [cover](Path::cover) of that step.
-    /// The text stays the same, for messages.
+    /// Returns the remainder of the path from `step` onwards, adjusted for an excerpt that contains
+    /// only the [children that this step can match](Path::cover). The original text is kept for
+    /// error messages.
     pub fn rest(&self, step: usize) -> Path {
         let mut steps = self.steps[step..].to_vec();
         match steps.first_mut().filter(|_| !uses_root(&self.steps)) {
@@ -52,7 +54,7 @@ impl Path {
     }
 }
 
-/// Whether a filter has a path from `$`.
+/// Returns whether any filter in `steps` refers to the document root, `$`.
 pub(super) fn uses_root(steps: &[Step]) -> bool {
     steps.iter().any(|step| matches!(step, Step::Filter(filter) if filter.uses_root()))
 }

@@ -1,4 +1,4 @@
-//! The conditions of `[?(…)]`.
+//! Evaluates JSONPath filter expressions, the conditions inside `[?(…)]`.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -16,15 +16,16 @@ pub(crate) enum Filter {
     All(Vec<Filter>),
     Not(Box<Filter>),
     Exists(Term),
-    /// It holds if it does for any match on the left with any match on the right.
+    /// A comparison, which is true if it holds for any pair of values matched by the left and right
+    /// terms.
     Comparison(Term, Operator, Term),
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum Term {
-    /// A path from `@`.
+    /// A path relative to the current value, `@`.
     Current(Vec<Step>),
-    /// A path from `$`.
+    /// A path relative to the document root, `$`.
     Root(Vec<Step>),
     Literal(Value),
 }
@@ -32,12 +33,14 @@ pub(crate) enum Term {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Operator {
     Orders(fn(Ordering) -> bool),
-    /// The negation of `==`, so it also holds if a side is missing.
+    /// The `!=` operator. It is the negation of `==`, so it is also true if either operand is
+    /// missing.
     Differs,
     Matches,
 }
 
-/// No text begins with an earlier one.
+/// The comparison operators, in the order in which the parser tries them. An operator must come
+/// before any operator that is a prefix of it.
 pub(super) const OPERATORS: [(&str, Operator); 7] = [
     ("==", Operator::Orders(Ordering::is_eq)),
     ("!=", Operator::Differs),
@@ -88,7 +91,7 @@ impl Term {
         }
     }
 
-    /// Whether `test` accepts any of its values.
+    /// Returns whether `test` accepts any of the values that this term evaluates to.
     fn any<'v, 'b, 'g>(
         &self,
         current: &'v Value,
@@ -114,7 +117,8 @@ fn any<T>(
 }
 
 impl Operator {
-    /// For `!=`, whether the values are equal.
+    /// Applies the operator to one pair of values. For `!=`, this returns whether they are equal,
+    /// and the caller negates the overall result.
     fn holds(
         self,
         left: &Value,
@@ -133,7 +137,8 @@ impl Operator {
     }
 }
 
-/// `None` for values of different types, and for arrays or objects that differ.
+/// Compares two JSON values. Returns `None` if their types differ, or if they are unequal arrays or
+/// objects.
 fn compare(
     left: &Value,
     right: &Value,
@@ -155,20 +160,24 @@ fn compare(
     })
 }
 
-/// Limits for the size of a compiled expression, in bytes. In the worst case, the time for a byte of
-/// text grows with that size, so an expression is counted by the first limit that it fits.
+/// Size classes for compiled regular expressions, in bytes. The worst-case matching time per byte
+/// of text grows with the compiled size, so an expression is charged according to the smallest
+/// class that it fits in.
 const PROGRAM_SIZES: [usize; 3] = [4 << 10, 64 << 10, 1 << 20];
-/// Bytes of a compiled expression that count as one step for each byte of text.
+/// Matching one byte of text costs one step for every this many bytes of compiled regular
+/// expression.
 const PROGRAM_BYTES_OF_STEP: usize = 2 << 10;
-/// Steps of a match above which it runs in parts, so that its caller can stop it.
+/// A regex match that costs more steps than this runs incrementally, so that the caller can
+/// interrupt it.
 const UNINTERRUPTED_STEPS: usize = 1 << 20;
-/// Steps to compile one byte of an expression. A class of Unicode characters is slow.
+/// Steps charged for compiling each byte of a regular expression. The cost is high because Unicode
+/// character classes compile slowly.
 const STEPS_OF_PATTERN_BYTE: usize = 20_000;
-/// Maximum memory of the states that a search remembers, in bytes.
+/// Maximum size of a regular expression's DFA state cache, in bytes.
 const CACHE_SIZE: usize = 256 << 10;
 
-/// The regular expressions of a search, each with its limit. A malformed one is `None`, and matches
-/// nothing, as in Redis.
+/// Caches the regular expressions compiled while evaluating a path, each with its size class. A
+/// malformed pattern is stored as `None` and matches nothing, as in Redis.
 #[derive(Default)]
 pub(super) struct Patterns(HashMap<String, Option<(Regex, usize)>>);
 
@@ -199,7 +208,8 @@ impl Patterns {
 fn compile(pattern: &str, budget: &mut Budget<'_>) -> Result<Option<(Regex, usize)>, JsonError> {
     for size in PROGRAM_SIZES {
         budget.spend(pattern.len().saturating_mul(STEPS_OF_PATTERN_BYTE))?;
-        // It is compiled for both directions, and each has its cache.
+        // The regex is compiled for both forward and reverse matching, and each direction has its
+        // own cache.
         budget.allocate(2 * (size + CACHE_SIZE))?;
         let mut builder = RegexBuilder::new(pattern);
         match builder.size_limit(size).dfa_size_limit(CACHE_SIZE).build() {

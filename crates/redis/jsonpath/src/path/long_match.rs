@@ -1,19 +1,23 @@
-//! Matches a regular expression against a long text in parts, so that the caller can stop it.
+//! Matches a regular expression against a long text incrementally, so that the caller can interrupt
+//! it.
 //!
-//! `Regex::is_match` cannot be interrupted, and may take seconds. This drives its lazy DFA instead.
+//! `Regex::is_match` may take seconds and cannot be interrupted, so this module drives the
+//! underlying lazy DFA directly.
 
 use regex_automata::Input;
 use regex_automata::hybrid::dfa::DFA;
 
 use crate::{Budget, JsonError};
 
-/// Bytes of text between two pauses. In the worst case, each byte builds a state of the DFA.
+/// Number of bytes matched between checks for interruption. In the worst case, every byte builds a
+/// new DFA state.
 const PART: usize = 256;
-/// Maximum memory of the states, in bytes, unless the expression needs more for a few of them.
+/// Maximum size of the DFA state cache, in bytes. It is exceeded only if the expression needs more
+/// to hold even a few states.
 const CACHE_SIZE: usize = 256 << 10;
 
-/// Whether `pattern` matches a part of `text`. `None` if a DFA cannot decide that, as for `\b` in a
-/// text that is not ASCII.
+/// Returns whether `pattern` matches anywhere in `text`, or `None` if a DFA cannot decide, as with
+/// `\b` in non-ASCII text.
 pub(super) fn is_match(
     pattern: &str,
     text: &str,

@@ -1,4 +1,5 @@
-//! Paths as Redis has them: those with `$`, which resemble RFC 9535, and the old ones, such as `.a.b`.
+//! JSON paths in the two syntaxes that Redis supports: JSONPath, which starts with `$` and
+//! resembles RFC 9535, and legacy paths such as `.a.b`.
 
 mod excerpt;
 mod filter;
@@ -15,32 +16,32 @@ use self::select::Search;
 use crate::{Budget, JsonError, Value};
 
 pub(crate) const MAX_PATH_LENGTH: usize = 64 << 10;
-/// Upper estimate for the memory of a parsed path, for each byte of its text.
+/// Upper estimate of the memory that a parsed path uses, in bytes per byte of path text.
 const MEMORY_OF_BYTE: usize = 128;
 
 #[derive(Clone, Debug)]
 pub struct Path {
     text: String,
     steps: Vec<Step>,
-    /// Number of containers around the value at which the steps begin.
+    /// Nesting depth, within the whole document, of the value that the first step applies to.
     pub(crate) around: usize,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
-    /// `.a`, `["a"]`
+    /// Selects an object member by name: `.a` or `["a"]`.
     Name(String),
-    /// `[0]`, `[-1]`
+    /// Selects an array element by index: `[0]` or `[-1]`.
     Index(i64),
-    /// `[0,2]`, `["a","b"]`
+    /// Selects several elements or members: `[0,2]` or `["a","b"]`.
     Union(Vec<Step>),
-    /// `[1:5:2]`
+    /// Selects a slice of an array: `[1:5:2]`.
     Slice { start: Option<i64>, end: Option<i64>, stride: usize },
-    /// `.*`, `[*]`
+    /// Selects all children: `.*` or `[*]`.
     Children,
-    /// `..`: the value itself, and all below it.
+    /// Selects the value itself and all its descendants: `..`.
     Descendants,
-    /// `[?(@.a > 1)]`
+    /// Selects the children that satisfy a condition: `[?(@.a > 1)]`.
     Filter(Box<Filter>),
 }
 
@@ -64,33 +65,35 @@ impl Path {
         Path::parse(std::str::from_utf8(text).map_err(malformed)?)
     }
 
-    /// Whether the path in `text` may have a filter, without the cost of parsing it. It is also true for
-    /// a quoted name with `[?`.
+    /// Returns whether the path in `text` may contain a filter, without parsing it. A quoted name
+    /// that contains `[?` gives a false positive.
     pub fn may_have_filter(text: &[u8]) -> bool {
         let mut parts = text.split_inclusive(|byte| *byte == b'?');
         let opens_filter = |part: &[u8]| {
             part.strip_suffix(b"?").is_some_and(|before| before.trim_ascii_end().ends_with(b"["))
         };
-        // A longer text is no path.
+        // Text that exceeds the length limit cannot be a valid path.
         text.len() <= MAX_PATH_LENGTH && parts.any(opens_filter)
     }
 
-    /// The text that was parsed.
+    /// Returns the text that this path was parsed from.
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
-    /// For an old path, a command replies one result or an error instead of an array.
+    /// Returns whether the path uses the legacy syntax, for which commands reply with a single
+    /// result or an error instead of an array.
     pub fn is_old(&self) -> bool {
         is_old(&self.text)
     }
 
-    /// Whether it is `$` or `.`.
+    /// Returns whether this is the root path, `$` or `.`.
     pub fn is_whole(&self) -> bool {
         self.steps.is_empty()
     }
 
-    /// All matches. The work is bounded, but can take seconds.
+    /// Returns all values in `root` that the path matches. The work is bounded, but can take
+    /// seconds.
     pub fn select<'v>(&self, root: &'v Value) -> Result<Vec<&'v Value>, JsonError> {
         self.select_within(root, &mut Budget::default())
     }
@@ -108,7 +111,7 @@ impl Path {
     }
 }
 
-/// The path with `$`, also if it is an old one.
+/// Formats the path with a leading `$`, even if it was written in the legacy syntax.
 impl fmt::Display for Path {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.text.as_str() {
@@ -120,7 +123,8 @@ impl fmt::Display for Path {
     }
 }
 
-/// `$a` is an old path: the member with that name.
+/// Returns whether `text` uses the legacy path syntax. Note that `$a` is a legacy path, which
+/// selects the member named `$a`.
 fn is_old(text: &str) -> bool {
     !matches!(text.as_bytes(), [b'$'] | [b'$', b'.' | b'[', ..])
 }

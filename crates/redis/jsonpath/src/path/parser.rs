@@ -1,4 +1,4 @@
-//! Parses a path.
+//! A recursive-descent parser for JSON paths, with the following grammar:
 //!
 //! ```text
 //!  step        .name   .*   ..name   ..*   [selector]   .[selector]   ..[selector]
@@ -13,9 +13,10 @@ use super::filter::{Filter, OPERATORS, Term};
 use super::{Step, is_old};
 use crate::{JsonError, Value};
 
-/// Maximum number of tests within each other. It bounds the stack of the parser and of a search.
+/// Maximum nesting depth of filter expressions, which bounds stack usage during parsing and
+/// evaluation.
 const MAX_NESTED_TESTS: usize = 32;
-/// These end a name that has no quotes.
+/// Characters that terminate an unquoted member name.
 const DELIMITERS: &str = ".[]()*,'\"=!<>&|?@\\";
 
 type Parsed<T> = Result<T, JsonError>;
@@ -144,7 +145,8 @@ impl<'t> Parser<'t> {
         crate::parse(word.to_ascii_lowercase().as_bytes()).map(Term::Literal).map_err(|_| malformed)
     }
 
-    /// `None` if no quote follows. Unknown escapes stay, as regular expressions need them.
+    /// Parses a quoted string, or returns `None` if the next token is not a quote. Unknown escapes
+    /// are preserved, because regular expressions need them.
     fn string(&mut self) -> Parsed<Option<String>> {
         let Some(quote) = ["\"", "'"].into_iter().find(|quote| self.take(quote)) else {
             return Ok(None);
@@ -165,7 +167,8 @@ impl<'t> Parser<'t> {
         }
     }
 
-    /// `None` if no digit or sign follows.
+    /// Parses an integer, or returns `None` if the next character is neither a digit nor a minus
+    /// sign.
     fn integer(&mut self) -> Parsed<Option<i64>> {
         self.skip_spaces();
         let malformed = self.error("an integer of 64 bits");
@@ -187,7 +190,7 @@ impl<'t> Parser<'t> {
         self.rest = self.rest.trim_ascii_start();
     }
 
-    /// Passes over spaces, and over `token` if it follows them.
+    /// Skips whitespace, then consumes `token` if it comes next. Returns whether it was consumed.
     fn take(&mut self, token: &str) -> bool {
         self.skip_spaces();
         self.rest.strip_prefix(token).map(|rest| self.rest = rest).is_some()
@@ -209,17 +212,18 @@ impl<'t> Parser<'t> {
     }
 }
 
-/// The only item, or else all.
+/// Returns the single item in `items`, or the whole vector as an error if its length is not 1.
 fn only<T>(items: Vec<T>) -> Result<T, Vec<T>> {
     <[T; 1]>::try_from(items).map(|[item]| item)
 }
 
-/// The character for the escape at the start of `text`, and the length of the escape.
+/// Decodes the escape sequence at the start of `text`, and returns the character and the length of
+/// the sequence.
 fn unescape(text: &str) -> (char, usize) {
     if text.starts_with("\\'") {
         return ('\'', 2);
     }
-    // `\n`, `\u00e9`, or a pair of surrogates.
+    // Try each possible length of an escape: `\n`, `\u00e9`, and a surrogate pair.
     let mut decoded = [2, 6, 12].into_iter().filter_map(|length| {
         let character = serde_json::from_str(&format!("\"{}\"", text.get(..length)?)).ok()?;
         Some((character, length))

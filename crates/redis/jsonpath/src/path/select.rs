@@ -1,18 +1,19 @@
-//! Finds the matches of a path, one step after the other. Each visit of a value is counted.
+//! Evaluates a JSON path step by step, charging every visited value to the budget.
 
 use super::Step;
 use super::filter::Patterns;
 use crate::size::{children, is_container};
 use crate::{Budget, JsonError, Value};
 
-/// Maximum number of matches after any step.
+/// Maximum number of matches that any step of a path may produce.
 pub(crate) const MAX_MATCHES: usize = 10_000_000;
 
 pub(super) struct Search<'v, 'b, 'g> {
     pub root: &'v Value,
     pub budget: &'b mut Budget<'g>,
     pub patterns: Patterns,
-    /// Empty vectors. A filter follows its paths for each candidate, and would allocate each time.
+    /// A pool of empty vectors for reuse. A filter evaluates its paths for every candidate, and
+    /// would otherwise allocate each time.
     unused: Vec<Vec<&'v Value>>,
 }
 
@@ -46,7 +47,7 @@ impl<'v, 'b, 'g> Search<'v, 'b, 'g> {
     ) -> Result<(), JsonError> {
         self.budget.spend(1)?;
         let elements = value.as_array().map_or(&[][..], Vec::as_slice);
-        // As in Redis, an index before the first element means the first.
+        // As in Redis, a negative index that is out of range is clamped to the first element.
         let place = |index: i64| crate::array::position(index, elements.len());
         match step {
             Step::Name(name) => {
@@ -68,7 +69,7 @@ impl<'v, 'b, 'g> Search<'v, 'b, 'g> {
                 children(value).try_for_each(|it| self.take_step(step, it, found))
             }
             Step::Filter(filter) => {
-                // As in Redis, a value without children is itself the candidate.
+                // As in Redis, a filter applied to a scalar tests the scalar itself.
                 let itself = (!is_container(value)).then_some(value);
                 for candidate in children(value).chain(itself) {
                     if filter.accepts(candidate, self)? {

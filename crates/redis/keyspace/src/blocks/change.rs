@@ -1,4 +1,5 @@
-//! Adds, replaces and removes an element: stages the records that this changes.
+//! Adds, replaces or removes a collection element by staging the affected records in the open
+//! batch.
 
 use std::cell::RefCell;
 
@@ -9,7 +10,7 @@ use aryavarth_write_path::State;
 
 use super::{Blocks, Committed, Home, Recent, Record, Result, Unreadable, parse};
 
-/// What happens to an element.
+/// A modification of a single collection element.
 #[derive(Clone, Copy, Debug)]
 pub enum Change<'v> {
     Add(&'v [u8], Arrival),
@@ -25,7 +26,8 @@ impl<'v> Change<'v> {
         }
     }
 
-    /// `None` unless it sets an element that goes into a block.
+    /// Returns the item to store in a block, or `None` if the element is being removed or cannot be
+    /// stored in a block.
     fn item(self, key: &'v [u8]) -> Option<Item<'v>> {
         let arrival = if let Change::Add(_, arrival) = self { arrival } else { Arrival::NONE };
         let short = self.value().filter(|value| blocks::accept(key, value));
@@ -33,15 +35,15 @@ impl<'v> Change<'v> {
     }
 }
 
-/// What remains to do after the records of an [`Edit`].
+/// The work that remains after the records of an [`Edit`] have been staged.
 enum Rest {
     Nothing,
-    /// The element is a record of its own.
+    /// The element must be written or removed as a record of its own.
     Single,
     Merge,
 }
 
-/// What the changes of a command share.
+/// The edit buffer and cached block that a command reuses across its element changes.
 #[derive(Default)]
 pub struct Editor {
     edit: Edit,
@@ -49,13 +51,13 @@ pub struct Editor {
 }
 
 impl Editor {
-    /// Called before each command, and after its changes were taken back.
+    /// Invalidates the cached block. Called before each command and after a rollback.
     #[inline]
     pub fn forget(&self) {
         self.recent.borrow_mut().clear();
     }
 
-    /// Stages the records of the edit, which has changed the element with this key.
+    /// Stages the records produced by editing the element with `key`, and updates the cached block.
     fn stage(&mut self, state: &mut State, key: &[u8]) {
         let records = self.edit.records();
         let recent = self.recent.get_mut();
@@ -70,7 +72,7 @@ impl Editor {
 }
 
 impl Committed<'_> {
-    /// Adds a change of the element with this key to the open batch.
+    /// Stages a change to the element with `key` in the open batch.
     pub fn stage(
         &self,
         state: &mut State,
@@ -78,7 +80,8 @@ impl Committed<'_> {
         change: Change<'_>,
         editor: &mut Editor,
     ) -> Result<()> {
-        // A new single element may divide a block.
+        // Even an element that gets a record of its own may split an existing block when it is
+        // added.
         let may_meet_block = match change {
             Change::Add(..) => blocks::are_in_part_of(key),
             Change::Replace(_) | Change::Remove => blocks::may_contain(key),
@@ -94,7 +97,8 @@ impl Committed<'_> {
         }
         match rest {
             Rest::Nothing => {}
-            // A neighbour that cannot be read must not prevent the removal.
+            // Merging is best-effort: an unreadable neighbouring block must not prevent the
+            // removal.
             Rest::Merge => {
                 if self
                     .read(state.changed_records(id), |it| it.merge(key, &mut editor.edit))
@@ -105,7 +109,8 @@ impl Committed<'_> {
             }
             Rest::Single => {
                 if self.waiting == Waiting::Refused {
-                    // The store will compare the key with these records when it applies the change.
+                    // Prefetch the records that the store will compare with this key when it
+                    // applies the change.
                     self.keyspace.reader().request(key);
                 }
                 state.stage_element(key, change.value());
@@ -144,7 +149,8 @@ impl<'b> Blocks<'b> {
             (Home::Single(_), _) => return Ok(Rest::Single),
             (_, None) if change.value().is_some() => return Ok(Rest::Single),
             (_, None) => {}
-            // The least possible key, so that the block also gets the next smaller elements.
+            // Give the new block the smallest possible key, so that smaller elements added later
+            // also go into it.
             (Home::Removed(old), Some(item)) => {
                 edit.create(&self.view.with_key(&old, <[u8]>::to_vec)?, item)
             }
@@ -157,7 +163,8 @@ impl<'b> Blocks<'b> {
         Ok(Rest::Nothing)
     }
 
-    /// Merges the block that has just lost the element with this key and a neighbour, if both are small.
+    /// Merges the block from which `key` was just removed with a neighbouring block, if both are
+    /// small.
     fn merge(&self, key: &[u8], edit: &mut Edit) -> Result<()> {
         edit.clear();
         let Home::Block(Record::Changed(own)) = self.locate(key)? else { return Ok(()) };
@@ -170,7 +177,8 @@ impl<'b> Blocks<'b> {
             [((part, own.key), RangeEnd::End), ((&behind[..], &end[..]), RangeEnd::Start)]
         {
             let Some(other) = self.nearest(keys, from)?.filter(Record::is_block) else { continue };
-            // Otherwise it is probably too long, and not worth a read.
+            // A neighbour with many more elements is probably too large to merge, so it is not
+            // worth reading.
             if edit.records().is_empty() && other.elements() <= 3 * own.elements {
                 self.content(&other, |key, bytes| {
                     edit.clear();
@@ -183,7 +191,8 @@ impl<'b> Blocks<'b> {
         Ok(())
     }
 
-    /// The first record of a range from one end on. `None`, too, if many removed ones precede it.
+    /// Returns the record nearest to one end of a range. Returns `None` if the range is empty or
+    /// too many removed records would have to be skipped.
     fn nearest(&self, keys: super::Keys<'_>, from: RangeEnd) -> Result<Option<Record<'b>>> {
         const MAX_PASSED: usize = 8;
         self.records(keys, from)?.take(MAX_PASSED).find_map(Result::transpose).transpose()

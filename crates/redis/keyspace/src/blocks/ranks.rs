@@ -1,4 +1,7 @@
-//! Counts elements, and finds them by rank or by chance.
+//! Counts the elements of a range, and selects elements by rank or at random.
+//!
+//! The store's index keeps sums of the element counts of its records. A command corrects these sums
+//! for the records that have uncommitted changes:
 //!
 //! ```text
 //!  store       9   7   8       6      elements of each record; the index has their sums
@@ -13,17 +16,18 @@ use aryavarth_write_path::ChangedRecord;
 
 use super::{Blocks, Keys, Record, Result, Unreadable, parse};
 
-/// Lots for a random choice among the elements of a range. Each element has exactly one lot, and
-/// other lots are blank: those of outdated records, and those outside of the range.
+/// Numbered lottery tickets (lots) for choosing a random element of a range by rejection sampling.
+/// Each element has exactly one ticket. Tickets for outdated records or for elements outside the
+/// range are blank.
 pub struct Lots<'k> {
     keys: Keys<'k>,
-    /// The ranks in the store, which are the first lots.
+    /// The ranks of the committed elements in the store, which map to the first sampling tickets.
     stored: Range<u64>,
     pub count: u64,
 }
 
 impl<'b> Blocks<'b> {
-    /// Number of elements in a range.
+    /// Returns the number of elements in a key range.
     pub fn count(&self, (from, to): Keys<'_>) -> Result<u64> {
         if from >= to {
             return Ok(0);
@@ -34,7 +38,7 @@ impl<'b> Blocks<'b> {
         Ok((stored.saturating_add_signed(growth) + behind(from)?).saturating_sub(behind(to)?))
     }
 
-    /// The block across `key`, and the numbers of its elements from there on.
+    /// Returns the block that spans `key`, and the indexes of its elements at or after `key`.
     fn cut(&self, key: &[u8]) -> Result<Option<(Record<'b>, Range<usize>)>> {
         let Some(record) = self.block_across(key)? else { return Ok(None) };
         let rest = self
@@ -46,7 +50,7 @@ impl<'b> Blocks<'b> {
         self.changed.into_iter().flat_map(move |it| it.set_in(keys).chain(it.removed_in(keys)))
     }
 
-    /// How many more elements a record has than in the store.
+    /// Returns the element count of an uncommitted record minus that of its stored version.
     fn growth(&self, record: &ChangedRecord<'_>) -> Result<i64> {
         let stored = record.stored(self.view.version(), || {
             let found = self.view.floor(record.key)?.filter(|(_, is_equal)| *is_equal);
@@ -55,11 +59,12 @@ impl<'b> Blocks<'b> {
         Ok(record.elements as i64 - stored as i64)
     }
 
-    /// The keys of the elements with these ranks in a range that is not empty, as far as they exist.
+    /// Returns the keys of the elements at the given ranks within a non-empty range. Ranks past the
+    /// end are skipped.
     pub fn keys_at(&self, keys: Keys<'_>, ranks: &[u64]) -> Result<Vec<Vec<u8>>> {
         let mut changes: Vec<_> = self.changes(keys).collect();
         changes.sort_by_key(|record| record.key);
-        // The growth before each change, and after all.
+        // `growth[i]` is the net number of elements added by the first `i` changed records.
         let mut growth = vec![0];
         for record in &changes {
             growth.push(growth[growth.len() - 1] + self.growth(record)?);
@@ -79,8 +84,8 @@ impl<'b> Blocks<'b> {
         Ok(found)
     }
 
-    /// The record with an element, and its number there. `rank` also counts the elements that the
-    /// store has before the range.
+    /// Returns the record that contains the element at `rank`, and the element's index in it.
+    /// `rank` includes the stored elements that precede the range.
     fn find_rank(
         &self,
         rank: u64,
@@ -104,7 +109,7 @@ impl<'b> Blocks<'b> {
         Ok(stored.map(|(record, number)| (Record::Stored(record), number)))
     }
 
-    /// The key of the element with this number in a record.
+    /// Returns the key of the element at index `number` in a record.
     fn key_of(&self, (record, number): (Record<'_>, usize)) -> Result<Vec<u8>> {
         match record {
             Record::Stored(single) if !single.is_block() => {
@@ -129,7 +134,8 @@ impl<'b> Blocks<'b> {
         Ok(Lots { keys, count: stored.end - first + changed, stored })
     }
 
-    /// The key of the element with this lot. `None` if it is blank.
+    /// Returns the key of the element that sampling ticket `lot` maps to, or `None` if it maps to
+    /// no element.
     pub fn draw(&self, Lots { keys, stored, .. }: &Lots<'_>, lot: u64) -> Result<Option<Vec<u8>>> {
         let place = match (stored.start + lot).checked_sub(stored.end) {
             Some(lot) => self

@@ -1,15 +1,17 @@
-//! The block that a writing command has read or written last. Its next change is usually there, and
-//! then needs no second search.
+//! Caches the block that a write command accessed last. The command's next change usually affects
+//! the same block, so the cache saves a second search.
 //!
 //! # Invariants
-//! - The copy is dropped before each command, and with each other change in its part.
+//! - The cached copy is discarded before each command, and on any other change to the same part of
+//!   the collection.
 
 use aryavarth_types::blocks::{self, Block};
 use aryavarth_types::elements::{part_prefix, suffix};
 
 #[derive(Debug, Default)]
 pub struct Recent {
-    /// The key of the block, its bytes, and the key of an element that belongs into it.
+    /// The concatenation of the block's key, its contents, and the key of an element known to
+    /// belong in it.
     bytes: Vec<u8>,
     ends: (usize, usize),
 }
@@ -31,7 +33,7 @@ impl Recent {
         self.bytes.starts_with(part_prefix(key))
     }
 
-    /// The block with its key, if the element with this key is known to belong there.
+    /// Returns the cached block and its key, if the element with `key` is known to belong in it.
     pub(super) fn home_of(&self, key: &[u8]) -> Option<(&[u8], Block<'_>)> {
         let (record, sought) =
             self.bytes.split_at_checked(self.ends.1).filter(|_| self.is_in_part_of(key))?;

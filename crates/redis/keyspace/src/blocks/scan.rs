@@ -1,4 +1,4 @@
-//! Copies the elements at one end of a range.
+//! Copies elements from either end of a key range, merging stored records with uncommitted ones.
 //!
 //! ```text
 //!  stored      a   c   e   g       read together, as far as they have enough elements
@@ -18,7 +18,7 @@ struct Scan<'s> {
 }
 
 impl Scan<'_> {
-    /// Number of elements that the stretch still takes.
+    /// Returns how many more elements the buffer can accept.
     fn room(&self) -> usize {
         if self.stretch.is_full() { 0 } else { self.wanted - self.stretch.len() }
     }
@@ -48,8 +48,8 @@ impl Scan<'_> {
 }
 
 impl<'b> Blocks<'b> {
-    /// Fills `stretch` with up to `wanted` elements, and at least one if the range has any. Returns
-    /// whether further ones may follow.
+    /// Fills the buffer with up to `wanted` elements, and with at least one unless the range is
+    /// empty. Returns whether more elements may follow.
     pub fn scan(
         &self,
         keys: Keys<'_>,
@@ -89,7 +89,7 @@ impl<'b> Blocks<'b> {
         })
     }
 
-    /// Copies from the records that begin within the range.
+    /// Copies elements from the records that start within the scanned range.
     fn copy_records(&self, scan: &mut Scan<'_>) -> Result<()> {
         let mut records = self.records(scan.keys, scan.from)?.filter_map(Result::transpose);
         while scan.room() > 0
@@ -133,7 +133,8 @@ impl<'b> Blocks<'b> {
         Ok(())
     }
 
-    /// The records that begin within a range, with `None` for each outdated one of the store.
+    /// Iterates over the records that start within a range. Yields `None` for each stored record
+    /// that an uncommitted write has replaced or removed.
     pub(super) fn records<'r>(
         &'r self,
         keys: Keys<'r>,

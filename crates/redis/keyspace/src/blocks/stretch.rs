@@ -1,14 +1,14 @@
-//! Copies of elements, in the order of a scan. The bytes of a block are copied at once, and a key is
-//! put together only for a caller that needs it.
+//! A buffer of elements in scan order. Block contents are copied in bulk, and an element's full key
+//! is assembled only when a caller needs it.
 
 use std::ops::Range;
 
 use aryavarth_types::blocks::{Arrival, Block};
 use aryavarth_types::elements::{Element, ElementRef, KEY_OVERHEAD, Part};
 
-/// Bytes after which a stretch is full.
+/// Size in bytes at which an element buffer is considered full.
 const MOST_BYTES: usize = 1 << 20;
-/// Bytes of an element for which memory is reserved.
+/// Expected size of an element in bytes, used to reserve buffer capacity.
 const USUAL_LENGTH: usize = 72;
 
 #[derive(Debug, Default)]
@@ -17,7 +17,8 @@ pub struct Stretch {
     spans: Vec<Span>,
 }
 
-/// Places in the bytes. The key consists of `start`, the bytes from `middle` to `value`, and zeros.
+/// The offsets of one element within the buffer. Its key consists of the prefix at `start`, the
+/// bytes from `middle` to `value`, and `zeros` zero bytes.
 #[derive(Clone, Copy, Debug)]
 struct Span {
     start: (u32, u32),
@@ -28,7 +29,7 @@ struct Span {
     arrival: Arrival,
 }
 
-/// An element of a stretch.
+/// A reference to one element in a `Stretch`.
 #[derive(Clone, Copy)]
 pub struct Copied<'s> {
     bytes: &'s [u8],
@@ -51,7 +52,7 @@ impl<'s> Copied<'s> {
         self.span.arrival
     }
 
-    /// The bytes of the suffix behind its hash, score or deadline.
+    /// Returns the element's name, which is the part of its key after the hash, score or deadline.
     #[inline]
     pub fn name(self) -> &'s [u8] {
         let Span { start: (from, to), middle, value, .. } = *self.span;
@@ -59,7 +60,7 @@ impl<'s> Copied<'s> {
         self.part((middle, value)).get(skipped..).unwrap_or_default()
     }
 
-    /// The element with its key, which may be in `buffer`.
+    /// Assembles the element's full key in `buffer`, and returns it together with the value.
     #[inline]
     pub fn with_key(self, buffer: &'s mut Vec<u8>) -> ElementRef<'s> {
         let start = self.part(self.span.start);
@@ -84,7 +85,7 @@ impl<'s> Copied<'s> {
     }
 }
 
-/// The length of a stretch, to which it can return.
+/// A saved length of an element buffer, to which the buffer can later be truncated.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Mark {
     spans: usize,
@@ -106,13 +107,14 @@ impl Stretch {
         self.spans.iter().map(|span| Copied { bytes: &self.bytes, span })
     }
 
-    /// A copy of an element. A very long value is moved instead, and only its key remains.
+    /// Returns a copy of the element at index `number`. A very long value is moved out instead,
+    /// leaving only its key in the buffer.
     pub fn take(&mut self, number: usize) -> Option<Element> {
         let element = self.get(number)?;
         if element.value().len() < MOST_BYTES {
             return Some(element.to_element());
         }
-        // It has filled the stretch, so no bytes follow it.
+        // A value this long has filled the buffer, so no bytes follow it.
         let key = element.key();
         let span = &mut self.spans[number];
         span.end = span.value;
@@ -143,7 +145,8 @@ impl Stretch {
         self.spans[mark.spans..].reverse();
     }
 
-    /// Returns where the bytes begin. A stretch has less than 1 GiB.
+    /// Appends `bytes` and returns their offset, which fits in a `u32` because the buffer stays
+    /// below 1 GiB.
     #[inline]
     fn append(&mut self, bytes: &[u8]) -> u32 {
         self.bytes.extend_from_slice(bytes);
@@ -155,14 +158,16 @@ impl Stretch {
         self.end_element(middle, value, Arrival::NONE);
     }
 
-    /// Adds the value of an element whose whole key was appended from `middle` on.
+    /// Completes an element by appending its value. Its full key must already have been appended at
+    /// offset `middle`.
     fn end_element(&mut self, middle: u32, value: &[u8], arrival: Arrival) {
         let value = self.append(value);
         let end = self.bytes.len() as u32;
         self.spans.push(Span { start: (0, 0), middle, value, end, zeros: 0, arrival });
     }
 
-    /// Adds elements of a block whose keys begin with `part`.
+    /// Appends the block's elements at the indexes in `numbers`. `part` is the common prefix of
+    /// their keys.
     pub(super) fn push_block(&mut self, part: &[u8], block: &Block<'_>, numbers: Range<usize>) {
         let (prefix, zeros, width) = block.shared();
         let has_whole_names = zeros == 0 && part.len() + prefix.len() <= KEY_OVERHEAD;

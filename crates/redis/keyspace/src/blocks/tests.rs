@@ -1,4 +1,5 @@
-//! Blocks against a `BTreeMap`, while batches are in flight, applied, or taken back.
+//! Checks block operations against a `BTreeMap` model while batches are in flight, applied or
+//! rolled back.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -128,7 +129,7 @@ fn run(seed: u64) {
     let mut subject = Subject::new();
     let mut random = Rng::with_seed(seed);
     let mut applied = None;
-    // With the long start, the index cannot distinguish the keys.
+    // With the longest of these common prefixes, the index alone cannot distinguish the keys.
     let id = subject.id;
     let start = vec![7; [0, 6, 20][seed as usize % 3]];
     let numbers = 20 << (seed % 4);

@@ -1,4 +1,5 @@
-//! The last bytes of the feed, which all replicas share.
+//! The replication backlog, which holds the most recent bytes of the replication stream and is
+//! shared by all replicas.
 //!
 //! ```text
 //!  freed … │ piece │ piece │ pie      each piece but the last is full
@@ -7,7 +8,7 @@
 
 use std::collections::VecDeque;
 
-/// Length of a piece in bytes.
+/// Size of each chunk of the backlog, in bytes.
 const PIECE: usize = 64 << 10;
 
 #[derive(Default)]
@@ -18,7 +19,7 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// An empty backlog whose first byte follows `offset`.
+    /// Creates an empty backlog that starts after the replication offset `offset`.
     pub fn after(offset: u64) -> Backlog {
         Backlog { pieces: VecDeque::new(), start: offset, end: offset }
     }
@@ -31,12 +32,12 @@ impl Backlog {
         self.end - self.start
     }
 
-    /// Returns the bytes of memory that its pieces occupy.
+    /// Returns the memory allocated for the backlog, in bytes.
     pub fn memory(&self) -> u64 {
         (self.pieces.len() * PIECE) as u64
     }
 
-    /// Whether all bytes after `offset` are kept.
+    /// Returns whether the backlog still holds all bytes after `offset`.
     pub fn has(&self, offset: u64) -> bool {
         (self.start..=self.end).contains(&offset)
     }
@@ -55,13 +56,14 @@ impl Backlog {
         }
     }
 
-    /// The bytes from `offset`, which must be [kept](Backlog::has), to the end of their piece.
+    /// Returns the bytes from `offset` to the end of the chunk that contains it. The offset must
+    /// still be [in the backlog](Backlog::has).
     pub fn piece_at(&self, offset: u64) -> &[u8] {
         let at = (offset - self.start) as usize;
         self.pieces.get(at / PIECE).map_or(&[], |piece| &piece[at % PIECE..])
     }
 
-    /// Frees the full pieces before `offset`.
+    /// Frees the chunks that end at or before `offset`.
     pub fn free_before(&mut self, offset: u64) {
         while self.start + PIECE as u64 <= offset.min(self.end) {
             self.pieces.pop_front();

@@ -1,4 +1,9 @@
-//! The change stream: the descriptions of changes, stored in the batch that makes them.
+//! The change stream, a durable history of writes in the form of Redis commands.
+//!
+//! A consumer must either see every change or learn that it has missed some. Each batch therefore
+//! stores records that describe its own changes, and updates the stream's head, which holds the
+//! latest position. Every record names the position of its predecessor, so a reader detects a gap
+//! as a break in this chain.
 //!
 //! ```text
 //!  batch:  effects │ record │ record │ span │ head   in the keyspace `changes`
@@ -6,12 +11,15 @@
 //!  CHANGES position ───┘ reads on while each record names the one before it
 //! ```
 //!
-//! Records expire after `changes-keep`. Each shard has its own stream. The server's `consumers` has the
-//! clients that wait. Replicas of Redis read the same records: [`spans`] maps their offsets to positions.
+//! Each shard has its own stream, and records expire after `changes-keep`. The server's `consumers`
+//! module manages the clients that wait for changes. Redis replicas read the same records, using
+//! [`spans`] to map replication offsets to positions.
 //!
 //! # Invariants
-//! - A change and its record are in one batch. So both are committed, replicated and recovered together.
-//! - A batch whose changes are not recorded removes the head. So consumers get an error instead of a gap.
+//! - A change and its record are in the same batch, so they are committed, replicated and recovered
+//!   together.
+//! - A batch whose changes are not recorded removes the head, so that consumers get an error
+//!   instead of a silent gap.
 
 pub mod backlog;
 mod read;
@@ -39,28 +47,31 @@ pub struct ChangeStream {
     store: KvStore,
     databases: Arc<Databases>,
     keyspace: Keyspace,
-    /// `changes-keep`. If it is zero, this server only removes the heads that others have written.
+    /// The retention period, `changes-keep`. If it is zero, this server records nothing and only
+    /// removes stream heads written by other servers.
     keep: Duration,
-    /// Whether data is being replaced. Records say so, as a backup must not restore such a moment.
+    /// Whether the whole dataset is being replaced. Records written during that time are marked,
+    /// because a backup must not be restored to a partially loaded state.
     is_loading: Arc<AtomicBool>,
     writer: Writer,
     pub news: News,
 }
 
-/// Wakes the thread that serves consumers.
+/// Wakes the thread that serves change stream consumers when a batch commits.
 #[derive(Default)]
 pub struct News {
-    /// Whether a consumer waits for a commit.
+    /// Whether a consumer is waiting for the next commit.
     are_awaited: AtomicBool,
     has_any: Mutex<bool>,
     arrived: Condvar,
 }
 
 impl ChangeStream {
-    /// Creates the keyspace if there is none. `random` differs from process to process.
+    /// Opens the change stream, creating its keyspace if necessary. `random` must be different in
+    /// each process.
     ///
     /// # Errors
-    /// If the store cannot create it.
+    /// Fails if the store cannot create the keyspace.
     pub fn open(
         store: &KvStore,
         databases: &Arc<Databases>,
@@ -97,21 +108,21 @@ impl ChangeStream {
         &self.keyspace
     }
 
-    /// Whether a server has recorded changes in this store.
+    /// Returns whether a server has ever recorded a change stream in `store`.
     pub fn exists_in(store: &KvStore) -> bool {
         let is_named = store.estimated_keyspaces().iter().any(|it| it.name == CHANGES.name);
         let open = || store.keyspace(CHANGES.name, Keyspace::ordered());
         is_named && open().is_ok_and(|keyspace| keyspace.number() == CHANGES.number)
     }
 
-    /// Whether this server records its changes.
+    /// Returns whether this server records its writes in the change stream.
     pub fn is_on(&self) -> bool {
         !self.keep.is_zero()
     }
 }
 
 impl News {
-    /// The next commit ends a [`wait`](News::wait).
+    /// Requests that the next commit wake the thread blocked in [`wait`](News::wait).
     pub fn expect_commit(&self) {
         self.are_awaited.store(true, Ordering::SeqCst);
     }
@@ -134,7 +145,7 @@ impl News {
     }
 }
 
-/// The keys of a command in a description.
+/// Returns the key arguments of a command recorded in the change stream.
 pub fn keys_of<'a>(command: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
     let (first, count) = match command.get(0) {
         Some(b"SWAPDB") => (0, 0),

@@ -1,4 +1,4 @@
-//! Reads a change stream, and finds its gaps.
+//! Reads a change stream page by page, and detects gaps in it.
 
 use aryavarth_resp::OwnedRequest;
 use aryavarth_topology::{Database, ShardId};
@@ -7,15 +7,15 @@ use aryavarth_write_path::Commands;
 use super::record::{self, Record};
 use super::{ChangeStream, Position, keys_of};
 
-/// One page reads no further record after this number of bytes.
+/// Soft limit on the record bytes that are read for one page of changes.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// Where reading begins.
+/// The point in the change stream at which a read starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// With the oldest change that is kept.
+    /// Start at the oldest retained change.
     Oldest,
-    /// After the newest change.
+    /// Start after the newest change.
     Newest,
     After(Position),
 }
@@ -23,27 +23,29 @@ pub enum Start {
 pub struct Query {
     pub shard: ShardId,
     pub start: Start,
-    /// Only changes of keys with this prefix, and those of whole databases.
+    /// Restricts the result to keys with this prefix. Changes to whole databases are always
+    /// included.
     pub prefix: Vec<u8>,
-    /// Maximum number of changes.
+    /// Maximum number of changes to return.
     pub count: usize,
 }
 
 pub struct Page {
     pub changes: Vec<Change>,
-    /// Where the next page begins. It also passes changes of keys without the prefix.
+    /// The position at which the next page starts. It also advances past changes that the prefix
+    /// filtered out.
     pub position: Position,
-    /// Whether further changes were committed.
+    /// Whether more committed changes follow this page.
     pub has_more: bool,
 }
 
 pub struct Change {
     pub position: Position,
-    /// The position of the last change that was committed together with it.
+    /// The position of the last change that was committed in the same batch.
     pub batch: Position,
     pub database: Database,
     pub command: OwnedRequest,
-    /// Whether it was made while all data was being replaced.
+    /// Whether the change was made while the whole dataset was being replaced.
     pub is_of_load: bool,
 }
 
@@ -61,12 +63,14 @@ pub enum ReadError {
 }
 
 impl ChangeStream {
-    /// The next changes. This node must have all committed ones. `None` if the stream has no valid head.
+    /// Returns the next page of changes, or `None` if the stream has no valid head. This node must
+    /// have applied all committed changes.
     ///
     /// # Errors
-    /// [`ReadError`]. The changes before a gap are returned first.
+    /// Returns a [`ReadError`] if changes are missing or unreadable. A gap is reported only after
+    /// the changes before it have been returned.
     pub fn read(&self, query: &Query) -> Result<Option<Page>, ReadError> {
-        // Read before the records, so that no later commit looks like a gap.
+        // Read the head before the records, so that a concurrent commit is not mistaken for a gap.
         let head = self.head(query.shard)?.filter(|head| !head.is_in_doubt);
         head.map(|head| self.read_until(query, head.last)).transpose()
     }
@@ -99,7 +103,7 @@ impl ChangeStream {
         }
         match position {
             Position::ZERO => Ok(page),
-            // The next page reports a gap.
+            // If the records end before the head, the read of the next page will report the gap.
             _ if bytes > 0 => Ok(Page { position, has_more: position < end, ..page }),
             _ if position.is_moment() && end < position => Ok(Page { position, ..page }),
             _ => Err(ReadError::Lost { after: start, resumes_after: end }),
@@ -107,7 +111,8 @@ impl ChangeStream {
     }
 }
 
-/// Adds the wanted changes of a record that follow `after`. Returns the last position that it has passed.
+/// Appends the record's changes that follow `after` and match the query. Returns the last position
+/// examined.
 fn add_changes(
     record: &Record<'_>,
     after: Position,

@@ -1,4 +1,5 @@
-//! The stored form of a change stream. Numbers are big-endian; a position is two u64.
+//! The storage format of a change stream. Integers are big-endian, and a position consists of two
+//! `u64` values.
 //!
 //! ```text
 //!  head     key    prefix │ shard u16
@@ -11,10 +12,11 @@
 //!                  flags u8 │ commands for replicas only
 //! ```
 //!
-//! A split gives the new shard an empty head, which stands for the position `0-1`.
+//! When a shard is split, the new shard gets an empty head, which represents the position `0-1`.
 //!
-//! The commands are in the protocol of Redis, and begin with `SELECT`. An offset counts the bytes of all
-//! earlier records. While data is being replaced, `SELECT` has the further word [`OF_LOAD`].
+//! A record's commands are encoded in the Redis protocol and begin with `SELECT`. Its offset is the
+//! total size of all earlier records. While the dataset is being replaced, `SELECT` carries the
+//! extra argument [`OF_LOAD`].
 
 use std::ops::{Bound, Range};
 
@@ -24,63 +26,68 @@ use aryavarth_topology::reserved::changes_head;
 
 use super::Position;
 
-/// Bytes of a record in the log besides its commands, without padding: the engine's header, the key, and the
-/// start of the value.
+/// Per-record overhead in the log, in bytes and excluding padding: the engine's header, the key,
+/// and the fixed fields of the value.
 const OVERHEAD: u64 = 36 + 37 + 40;
 
-/// No record has this position. The keys of spans follow it.
+/// A sentinel position greater than that of any record. Span keys sort after it.
 pub(super) const END: Position = Position { time: u64::MAX, number: u64::MAX };
 
 pub(super) const OF_LOAD: &str = "LOADING";
 
-/// The end of a stream.
+/// The current end of a change stream, at which the next record is appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
-    /// The last change. At the start of a stream, a position that no change has.
+    /// The position of the last change. In a new stream, this is an initial position that belongs
+    /// to no change.
     pub last: Position,
     pub offset: u64,
-    /// Set during a change that is in no batch. If it remains, the next record begins a new stream.
+    /// Set while a change is being made outside of a batch. If the flag is never cleared, the next
+    /// record starts a new stream.
     pub is_in_doubt: bool,
-    /// `None` unless replicas can resume from this stream.
+    /// The replication ID and offset, or `None` if replicas cannot resume from this stream.
     pub cursor: Option<Cursor>,
 }
 
-/// 40 hexadecimal digits.
+/// A Redis replication ID, which consists of 40 hexadecimal digits.
 pub type ReplicationId = [u8; 40];
 
-/// The end of a stream as replicas know it.
+/// The end of a change stream, expressed as the replication ID and offset that Redis replicas use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cursor {
     pub id: ReplicationId,
     pub offset: u64,
-    /// When batches stop getting spans. Each message to replicas postpones it.
+    /// The time after which spans are no longer recorded for new batches. Each message to replicas
+    /// extends it.
     pub(super) deadline: UnixMillis,
 }
 
-/// The bytes that replicas get for one batch: `own`, and then the commands of its records.
+/// The section of the replication stream that one batch produces: the replica-only commands in
+/// `own`, followed by the commands of the batch's change records.
 pub struct Span<'s> {
     pub id: ReplicationId,
     pub offsets: Range<u64>,
-    /// The positions of the head before and after the batch.
+    /// The position of the stream's head before the batch. `last` is its position afterwards.
     pub(super) previous: Position,
     pub(super) last: Position,
-    /// Flag 1: `MULTI` and `EXEC` enclose the records.
+    /// Whether the records are sent between `MULTI` and `EXEC`. Stored as flag value 1.
     pub(super) is_transaction: bool,
-    /// Flag 2: the span has changes of data, not only messages.
+    /// Whether the span contains data changes rather than only messages. Stored as flag value 2.
     pub has_changes: bool,
-    /// Flag 4.
+    /// Whether the span sets expiration times on hash fields. Stored as flag value 4.
     pub has_field_deadlines: bool,
     pub(super) own: &'s [u8],
 }
 
-/// Some changes of one batch.
+/// A stored record that holds consecutive changes from one batch.
 pub(super) struct Record<'r> {
-    /// The position of the head before it.
+    /// The position of the stream's head before this record was appended.
     pub previous: Position,
-    /// The number of its first change. All its changes have the time of the last one.
+    /// The number of the record's first change. All changes in the record share the timestamp of
+    /// `last`.
     pub first: u64,
     pub last: Position,
-    /// The number of the last change of its batch.
+    /// The number of the last change in the batch that this record belongs to.
     pub batch_end: u64,
     pub offset: u64,
     pub commands: &'r [u8],
@@ -177,7 +184,8 @@ impl<'r> Record<'r> {
         self.offset + (OVERHEAD + self.commands.len() as u64).next_multiple_of(8)
     }
 
-    /// Whether no change is missing between `position` and this record, which has later changes.
+    /// Returns whether this record continues from `position` without a gap. The record must contain
+    /// changes after `position`.
     pub fn follows(&self, position: Position) -> bool {
         match position.is_moment() {
             true => self.previous < position,
@@ -191,7 +199,7 @@ pub(super) fn key(shard: ShardId, last: Position) -> Vec<u8> {
     [&changes_head(shard)[..], &last.encode()].concat()
 }
 
-/// The keys of the records that have changes after `position`.
+/// Returns the key range of the records that contain changes after `position`.
 pub(super) fn keys_after(shard: ShardId, position: Position) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
     (Bound::Excluded(key(shard, position)), Bound::Included(key(shard, END)))
 }

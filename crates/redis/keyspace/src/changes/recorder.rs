@@ -1,4 +1,4 @@
-//! Adds the records of its changes to a batch.
+//! Appends to each batch the change stream records that describe its writes.
 
 use std::borrow::Cow;
 use std::sync::atomic::Ordering;
@@ -14,25 +14,28 @@ use super::record::{self, Head, Record};
 use super::{ChangeStream, Position, keys_of};
 use crate::changes::translate;
 
-/// A record takes no further change once it exceeds this number of bytes.
+/// Size in bytes at which a change record is closed and a new one is started.
 const RECORD_LENGTH: usize = 64 << 10;
-/// Descriptions may fill a batch up to this number of bytes,
+/// Total size in bytes to which change descriptions may grow a batch.
 const ROOM: u64 = 64 << 20;
-/// and may always have this many. Commands leave that much of the store's limit unused.
+/// Bytes that are always available for change descriptions, because commands leave this much of the
+/// store's batch size limit unused.
 const LEAST_ROOM: u64 = 512 << 10;
-/// Maximum size of an operation besides its key and its value, in bytes.
+/// Maximum overhead of a batch operation in addition to its key and value, in bytes.
 const OPERATION: u64 = 48;
-/// If descriptions do not fit, those above the first of these lengths are shortened, then those above the next.
+/// Length thresholds in bytes for shortening change descriptions. They are applied in order until
+/// the descriptions fit into the batch.
 const SHORTENED_ABOVE: [usize; 3] = [1 << 20, 1 << 10, 0];
 
 type Change<'n> = (Database, Cow<'n, Commands>);
 
-/// The changes of a batch.
+/// The writes of one batch, described as Redis commands.
 pub(super) struct Changes<'n> {
     pub of_keys: Vec<Change<'n>>,
-    /// Encoded commands. Only replicas get them.
+    /// Encoded commands that change function libraries. They are sent only to replicas.
     pub of_functions: Vec<u8>,
-    /// Whether some were shortened to `CHANGED`, or belong to a load. A replica cannot run their records.
+    /// Whether any change was shortened to `CHANGED` or is part of a dataset load. A replica cannot
+    /// replay such records.
     pub are_inexact: bool,
     is_of_load: bool,
 }
@@ -92,11 +95,12 @@ impl ChangeStream {
         Ok(self.keyspace.get(changes_head(shard))?.as_deref().and_then(Head::decode))
     }
 
-    /// Two batches for a change that is in no batch. The first one must be committed before the change, and
-    /// the second one afterwards, with its description. A crash between them interrupts the stream.
+    /// Returns two batches that bracket a change made outside of any batch. Commit the first before
+    /// the change, and the second after it, together with the change's description. A crash between
+    /// the two interrupts the stream.
     ///
     /// # Errors
-    /// If the head cannot be read.
+    /// Fails if the stream's head cannot be read.
     pub fn brackets(&self, shard: ShardId) -> aryavarth::Result<[WriteBatch; 2]> {
         let head = self.head_or_start(shard, self.head(shard)?);
         Ok([Head { is_in_doubt: true, ..head }, head].map(|head| {
@@ -107,7 +111,8 @@ impl ChangeStream {
         }))
     }
 
-    /// The changes of a batch. `None` if one has no description, or they do not fit into the batch.
+    /// Describes the writes of a batch as commands. Returns `None` if a write cannot be described
+    /// or the descriptions do not fit into the batch.
     fn changes<'n>(&self, batch: &WriteBatch, notes: &'n [Note]) -> Option<Changes<'n>> {
         let mut changes = Vec::new();
         let mut of_functions = Vec::new();
@@ -140,7 +145,7 @@ impl ChangeStream {
         })
     }
 
-    /// Adds the records of `changes` to `batch`. Returns the head after them.
+    /// Adds the records for `changes` to `batch`, and returns the new head of the stream.
     fn add_records(
         &self,
         shard: ShardId,
@@ -185,7 +190,8 @@ impl ChangeStream {
         UnixMillis(now.0.saturating_add(self.keep.as_millis() as u64))
     }
 
-    /// The head if the stream can continue, or else that of a new one after all records.
+    /// Returns `head` if the stream can continue from it, or otherwise the head of a new stream
+    /// that starts after all existing records.
     fn head_or_start(&self, shard: ShardId, head: Option<Head>) -> Head {
         head.filter(|head| !head.is_in_doubt).unwrap_or_else(|| {
             let entry = self.keyspace.last_in(record::keys_after(shard, Position::ZERO));
@@ -194,7 +200,8 @@ impl ChangeStream {
             let (time, offset) = record.map_or((0, 0), |it| (it.last.time, it.end_offset()));
             let time = head.map_or(time, |head| head.last.time.max(time));
             let now = self.store.clock().time_of_day(self.store.clock().running());
-            // Differs from that of an earlier start, even if the clock shows the same time.
+            // The sequence number distinguishes this stream from an earlier one that started at the
+            // same timestamp.
             let number = self.store.last_change().0 + 1;
             Head {
                 last: Position { time: now.0.max(time + 1), number },
@@ -206,17 +213,20 @@ impl ChangeStream {
     }
 }
 
-/// Whether a batch begins with the placeholder of [`State::stage_head`](aryavarth_write_path::State::stage_head).
+/// Returns whether a batch begins with the placeholder written by
+/// [`State::stage_head`](aryavarth_write_path::State::stage_head).
 fn asks_for_head(batch: &WriteBatch, shard: ShardId) -> bool {
     leading_head(batch, shard) == Some(Effect::Remove)
 }
 
-/// The head that the second of the [brackets](ChangeStream::brackets) writes.
+/// Returns the write that restores the stream's head, if `batch` is the second of the
+/// [bracketing batches](ChangeStream::brackets).
 fn restored_head(batch: &WriteBatch, shard: ShardId) -> Option<Effect<'_>> {
     leading_head(batch, shard).filter(|effect| *effect != Effect::Remove)
 }
 
-/// The first effect of a batch, if it is on the head. The keyspace also has other keys.
+/// Returns the first effect of a batch if it targets the stream's head, rather than any other key
+/// in that keyspace.
 fn leading_head(batch: &WriteBatch, shard: ShardId) -> Option<Effect<'_>> {
     let first = batch.operations().next();
     first
@@ -224,7 +234,7 @@ fn leading_head(batch: &WriteBatch, shard: ShardId) -> Option<Effect<'_>> {
         .map(|it| it.effect)
 }
 
-/// `CHANGED key` for each key of the commands.
+/// Replaces the commands with a `CHANGED key` notice for each key that they affect.
 fn shortened(commands: &Commands) -> Commands {
     let mut keys: Vec<Vec<u8>> = Vec::new();
     Commands::each(&commands.packed, |command, _| {
@@ -243,8 +253,8 @@ fn length(batch: &WriteBatch) -> u64 {
     batch.bytes() + batch.len() as u64 * OPERATION
 }
 
-/// Adds operations to a batch. The store accepts a very long value only as the last operation, so such a value
-/// moves behind them.
+/// Appends the operations of `added` to `batch`. The store accepts a very long value only as the
+/// last operation, so such a value is moved to the end.
 fn append(batch: &mut WriteBatch, added: &WriteBatch) {
     let push = |batch: &mut WriteBatch, Operation { keyspace, key, effect }: Operation<'_>| {
         batch.in_keyspace(keyspace).push(key, effect);

@@ -1,5 +1,9 @@
-//! The change stream as replicas of Redis read it. They count bytes, so each batch gets a span, which maps its
-//! offsets to its positions. A span also has the commands that consumers do not get, such as `PING`.
+//! Presents the change stream to Redis replicas as a replication stream.
+//!
+//! A replica tracks its progress as a byte offset, whereas the change stream is addressed by
+//! position. Each batch therefore stores a span that maps its range of offsets to its positions, so
+//! that a reconnecting replica can be sent exactly the bytes it missed. A span also holds commands
+//! that only replicas receive, such as `PING`.
 //!
 //! ```text
 //!  offsets     1    15               120    134             200
@@ -9,9 +13,11 @@
 //! ```
 //!
 //! # Invariants
-//! - An id and an offset name one state of the data. A process writes spans only under ids of its own, so a
-//!   store that has lost writes, or a copy of a store, never gives them another meaning.
-//! - A batch with changes has a span, or removes the cursor. A new cursor leaves a gap in the offsets.
+//! - A replication ID and an offset identify exactly one state of the data. A process writes spans
+//!   only under IDs that it generated, so a copied store, or one that has lost writes, never reuses
+//!   the pair for a different state.
+//! - A batch that contains changes either has a span or removes the cursor. A new cursor leaves a
+//!   gap in the offsets.
 
 use std::io::{self, Write};
 use std::ops::{Bound, Range};
@@ -29,11 +35,11 @@ use super::recorder::Changes;
 use super::translate::{EXEC, MULTI};
 use super::{ChangeStream, Position, records};
 
-/// Only servers with one shard have replicas.
+/// The shard whose changes are replicated. Only single-shard servers can have Redis replicas.
 const SHARD: ShardId = ShardId(1);
-/// Maximum bytes of commands in a span itself.
+/// Maximum size of the replica-only commands stored directly in a span, in bytes.
 const MAX_OWN: usize = 16 << 20;
-/// Number of digits that all ids of a process share.
+/// Number of leading digits shared by all replication IDs that one process generates.
 const SHARED_DIGITS: usize = 24;
 
 /// Creates the replication ids of this process.
@@ -60,13 +66,14 @@ impl Writer {
     }
 }
 
-/// What [`ChangeStream::replay`] has written.
+/// Information about the commands that [`ChangeStream::replay`] wrote.
 pub struct Replayed {
     pub has_field_deadlines: bool,
 }
 
 impl ChangeStream {
-    /// Adds the span of a batch to its records in `added`, which end at `last`. Returns the cursor after it.
+    /// Appends a batch's span to `added`, which holds the batch's change records up to position
+    /// `last`. Returns the new replication cursor.
     pub(super) fn add_span(
         &self,
         before: Head,
@@ -120,19 +127,22 @@ impl ChangeStream {
         Ok(last.and_then(|it| it.key.last_chunk().copied()).map_or(0, u64::from_be_bytes))
     }
 
-    /// The end of the committed spans. `None` if batches get none.
+    /// Returns the replication cursor after the last committed span, or `None` if spans are not
+    /// being recorded.
     ///
     /// # Errors
-    /// If the head cannot be read.
+    /// Fails if the stream's head cannot be read.
     pub fn cursor(&self) -> aryavarth::Result<Option<Cursor>> {
         Ok(self.head(SHARD)?.filter(|head| !head.is_in_doubt).and_then(|head| head.cursor))
     }
 
-    /// Writes the bytes at `offsets` for a replica that knows the stream by `id`. A span must end with them.
+    /// Writes the range `offsets` of the replication stream for a replica whose replication ID is
+    /// `id`. The range must end at a span boundary.
     ///
     /// # Errors
-    /// If a byte is missing, or the replica has another history. The error may come after some bytes
-    /// were written, so the caller must do a dry run before it sends anything.
+    /// Fails if part of the range is missing or the replica's history has diverged. The error may
+    /// occur after some bytes were written, so the caller must do a dry run before it sends
+    /// anything.
     pub fn replay(
         &self,
         id: &[u8],
@@ -155,7 +165,7 @@ impl ChangeStream {
             if !follows {
                 return Err(missing());
             }
-            // An id also stands for the spans before its first one.
+            // A replication ID is also valid for the history that precedes its first span.
             is_known |= span.id == id;
             if span.offsets.end > offsets.start {
                 has_field_deadlines |= span.has_field_deadlines;
@@ -194,14 +204,14 @@ impl ChangeStream {
 }
 
 impl<'s> Span<'s> {
-    /// The span that a batch writes.
+    /// Returns the replication span stored in `batch`, if there is one.
     pub fn of(batch: &'s WriteBatch) -> Option<Span<'s>> {
         let prefix = record::key(SHARD, record::END);
         let (key, value) = written(batch).find(|(key, _)| key.starts_with(&prefix))?;
         Span::decode(key, value)
     }
 
-    /// Appends its bytes, which are in its `batch`.
+    /// Appends the span's commands to `backlog`. `batch` must be the batch that the span came from.
     pub fn append(&self, batch: &WriteBatch, backlog: &mut Backlog) {
         self.parts(batch).for_each(|part| backlog.append(part));
     }
@@ -221,7 +231,7 @@ impl<'s> Span<'s> {
     }
 }
 
-/// The keys and values that a batch adds to the stream.
+/// Returns the keys and values that a batch writes to the change stream's keyspace.
 fn written(batch: &WriteBatch) -> impl Iterator<Item = (&[u8], &[u8])> {
     batch.operations().filter_map(|it| match it.effect {
         Effect::Set { value, .. } if it.keyspace == CHANGES.number => Some((it.key, value)),

@@ -1,4 +1,4 @@
-//! Turns a committed batch into commands.
+//! Translates a committed batch into equivalent Redis commands.
 //!
 //! ```text
 //!  operations   root a      element      root b     removal c
@@ -6,8 +6,9 @@
 //!  commands     HSET a …    RPUSH x …    SET b …    DEL c        more than one: in MULTI … EXEC
 //! ```
 //!
-//! The batch decides what has changed, and the notes only say it more briefly. So a writer that knows nothing
-//! of replicas, such as eviction, reaches them too.
+//! The batch's operations determine what has changed, and the attached notes only describe some of
+//! them more compactly. An operation that no note covers is translated from its record, so even
+//! writers that are unaware of replication, such as eviction, are replicated.
 
 use std::borrow::Cow;
 
@@ -25,10 +26,10 @@ use crate::databases::Databases;
 pub(super) const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 pub(super) const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
-/// Commands, and the keyspace of their keys if they have any.
+/// A group of commands, with the keyspace they apply to, or `None` if they take no keys.
 type Change<'n> = (Option<KeyspaceNumber>, Cow<'n, Commands>);
 
-/// All changes of a batch, in order. `None` if one cannot be described.
+/// Translates a batch into commands, in order. Returns `None` if any change cannot be described.
 pub fn changes<'n>(
     store: &KvStore,
     batch: &WriteBatch,
@@ -62,14 +63,15 @@ pub fn changes<'n>(
     (uncovered_collections <= 0_i64).then_some(changes)
 }
 
-/// Describes an operation by its record.
+/// Derives the commands for an operation from the record that it writes.
 fn add_record(
     changes: &mut Vec<Change<'_>>,
     store: &KvStore,
     Operation { keyspace, key, effect }: Operation<'_>,
 ) -> Option<()> {
-    // Elements become visible by a root or by `Note::Changed`. Others are garbage that is removed.
-    // Staged keys become visible when they are moved.
+    // Skip records that are not visible on their own. Elements become visible through a root or
+    // `Note::Changed`, and are garbage otherwise. Staged keys become visible when they are moved
+    // into their database.
     if keyspace == ELEMENTS.number || is_staged(keyspace) {
         return Some(());
     }
@@ -86,15 +88,16 @@ fn add_record(
     Some(())
 }
 
-/// Appends changes as one unit. `selected` is the keyspace of the last `SELECT`. `None` if a keyspace
-/// belongs to no database.
+/// Appends `changes` to the backlog as one unit. `selected` tracks the keyspace of the last
+/// `SELECT`. Returns `None` if a keyspace belongs to no database.
 pub fn append(
     changes: &[Change<'_>],
     databases: &Databases,
     selected: &mut Option<KeyspaceNumber>,
     backlog: &mut Backlog,
 ) -> Option<()> {
-    // A replica refuses `FUNCTION RESTORE` in a transaction, so the catalog comes first, as in a span.
+    // A replica rejects `FUNCTION RESTORE` inside a transaction, so catalog changes are sent first,
+    // as they are in a span.
     for (_, commands) in changes.iter().filter(|(keyspace, _)| keyspace.is_none()) {
         backlog.append(&commands.packed);
     }

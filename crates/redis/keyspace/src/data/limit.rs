@@ -1,4 +1,5 @@
-//! `maxmemory` and the room of the machine, as the server sets and reports them.
+//! Methods through which the server sets and reports `maxmemory` and the limits imposed by the
+//! machine.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -18,17 +19,17 @@ impl Data {
         self.limit.apply(self, limit, policy);
     }
 
-    /// Applies a new measurement of the machine.
+    /// Updates the limits derived from the machine's available memory and disk space.
     pub fn set_room(&self, room: Room) {
         self.limit.set_room(self, room);
     }
 
-    /// Number of entries in the index.
+    /// Returns the number of index entries, counting each record of a large collection as several.
     pub fn indexed_records(&self) -> u64 {
         self.store.indexed_records() + (ENTRIES_OF_ELEMENT - 1) * self.databases.elements().len()
     }
 
-    /// The memory that the index counts for its limit, and that limit, in bytes.
+    /// Returns the estimated memory usage of the index and its limit, both in bytes.
     pub fn index_memory(&self) -> (u64, u64) {
         (self.indexed_records() * INDEX_ENTRY, self.limit.index_room().saturating_mul(INDEX_ENTRY))
     }
@@ -37,17 +38,19 @@ impl Data {
         self.indexed_records() > self.limit.index_room()
     }
 
-    /// Whether the index is so far above its limit that not even a load or a source may add to it.
+    /// Returns whether the index is so far above its limit that even data from a load or a
+    /// replication source is rejected.
     pub fn index_overflows(&self) -> bool {
         self.limit.index_overflows(self)
     }
 
-    /// The number of entries above which the index [overflows](Data::index_overflows).
+    /// Returns the number of entries above which the index [overflows](Data::index_overflows).
     pub fn index_capacity(&self) -> u64 {
         self.limit.index_capacity()
     }
 
-    /// The reply to a command that is [refused](Storing::Refused).
+    /// Returns the `OOM` error for a [rejected](Storing::Refused) write, naming the limit that was
+    /// exceeded.
     #[cold]
     pub fn refusal(&self) -> CommandError {
         if self.is_index_full() {
@@ -59,14 +62,14 @@ impl Data {
         }
     }
 
-    /// Whether commands that store something should wait, because they have outrun compaction.
+    /// Returns whether commands that add data should wait because compaction has fallen behind.
     #[inline]
     pub fn slows_writers(&self) -> bool {
         self.store.slows_writers()
     }
 
-    /// Makes files in memory give way to a write of `bytes`, if it needs their memory. Returns whether
-    /// the write should wait for that, because it would be refused now.
+    /// Requests that in-memory files release memory if a write of `bytes` needs it. Returns whether
+    /// the write should wait for this, because it would be rejected now.
     #[cold]
     pub fn request_room_for_write(&self, bytes: usize) -> bool {
         let copies = COPIES + usize::from(self.write_queues.observed().wants_descriptions());
@@ -81,7 +84,8 @@ impl Data {
         (self.storing() == Storing::Waiting && self.eviction.is_needed()).then_some(steps)
     }
 
-    /// Called before a command runs. `stores` returns whether it may store something.
+    /// Rechecks the free disk space before a command runs, if necessary. `stores` returns whether
+    /// the command may add data.
     #[inline]
     pub fn watch_volume(&self, stores: impl FnOnce() -> bool) {
         if self.limit.watches_volume() && stores() {
@@ -89,7 +93,8 @@ impl Data {
         }
     }
 
-    /// The size that is compared with the limit. `None` without a limit: nothing is counted then.
+    /// Returns the dataset size that is compared with `maxmemory`, or `None` if no limit is set, in
+    /// which case the size is not tracked.
     pub fn counted_bytes(&self) -> Option<u64> {
         self.limit.used()
     }
@@ -99,36 +104,40 @@ impl Data {
         self.limit.size.peak()
     }
 
-    /// Whether that size is still too low, because the first count has not ended.
+    /// Returns whether the initial count of the dataset is still running, so that the reported size
+    /// is too low.
     pub fn is_counting(&self) -> bool {
         self.store.is_counting()
     }
 
-    /// What happens to new commands that store something.
+    /// Returns whether new commands that add data are allowed, delayed or rejected.
     #[inline]
     pub fn storing(&self) -> Storing {
         self.limit.storing()
     }
 
-    /// The same for a command that arrived at this moment of the monotonic clock.
+    /// Returns whether a command that adds data is allowed, delayed or rejected, given its arrival
+    /// time on the monotonic clock.
     #[inline]
     pub fn storing_since(&self, arrived: Duration) -> Storing {
         self.limit.verdict(self, arrived)
     }
 
-    /// Whether commands that store something are refused.
+    /// Returns whether commands that add data are currently rejected.
     #[inline]
     pub fn exceeds_limit(&self) -> bool {
         self.storing() == Storing::Refused
     }
 
-    /// Whether the scripts of a sender may store nothing.
+    /// Returns whether scripts from `sender` are barred from adding data because a memory limit is
+    /// exceeded.
     #[inline]
     pub fn refuses_scripts_of(&self, sender: Sender) -> bool {
         self.exceeds_limit() && !sender.is_trusted()
     }
 
-    /// For how long the data has exceeded the limit now, and in total.
+    /// Returns how long the dataset has exceeded `maxmemory`, both in the current period and in
+    /// total.
     pub fn limit_exceeded_for(&self) -> (Duration, Duration) {
         self.limit.exceeded_for()
     }

@@ -1,8 +1,9 @@
-//! What the server may do with the write queues.
+//! The write queue operations that are available to the server.
 //!
 //! # Invariant
-//! - A command locks its queue only through its `DataAccess`, which interrupts its reader while it
-//!   waits. The operations here that lock are for code outside of commands.
+//! - A command locks its queue only through its `DataAccess`, which suspends its store reader while
+//!   waiting for the lock. The locking methods in this module are for code that runs outside of
+//!   commands.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use crate::bookkeeping::Bookkeeping;
 use crate::error::{CommandError, CommandResult};
 
 impl Data {
-    // --- without a lock ---
+    // --- Operations that do not lock a queue ---
 
     #[inline]
     pub fn queue_ids(&self) -> QueueIds {
@@ -30,26 +31,27 @@ impl Data {
         self.write_queues.queue_of(key)
     }
 
-    /// The queue of the key that `key` returns, or the first queue. Does not call `key` if there is
-    /// only one queue.
+    /// Returns the write queue for the key that the closure yields, or the first queue if it yields
+    /// none. The closure is not called if there is only one queue.
     #[inline]
     pub fn queue_by<'k>(&self, key: impl FnOnce() -> Option<&'k [u8]>) -> QueueId {
         self.write_queues.queue_by(key)
     }
 
-    /// Whether a split may move a key to another queue.
+    /// Returns whether there are several write queues, so that a shard split may move a key between
+    /// them.
     #[inline]
     pub fn has_several_queues(&self) -> bool {
         self.write_queues.are_several()
     }
 
-    /// Which batches of a queue have completed, and which of them have failed.
+    /// Returns the record of which batches in a queue have completed and which have failed.
     #[inline]
     pub fn outcomes(&self, queue_id: QueueId) -> &Outcomes {
         self.write_queues.of(queue_id).outcomes()
     }
 
-    /// Whether a batch was committed or has failed.
+    /// Returns whether a batch has either committed or failed.
     pub fn is_complete(&self, batch: BatchId) -> bool {
         self.write_queues.is_complete(batch)
     }
@@ -63,7 +65,7 @@ impl Data {
         self.write_queues.completion(batch).await;
     }
 
-    /// What commits the batches of a single server, and then calls `wake`.
+    /// Creates the committer of a standalone server, which calls `wake` after committing batches.
     pub fn committer(
         &self,
         queue: Arc<SyncQueue>,
@@ -80,20 +82,21 @@ impl Data {
         }
     }
 
-    // --- with a lock ---
+    // --- Operations that lock a queue ---
 
-    /// For a caller that checks a queue and proposes a batch in one step.
+    /// Locks a write queue, so that the caller can inspect it and propose a batch atomically.
     pub fn lock_queue(&self, queue_id: QueueId) -> MutexGuard<'_, State> {
         self.write_queues.of(queue_id).lock()
     }
 
-    /// Whether a job keeps a queue locked for long. It [announces](Data::announce_lock_change) the end.
+    /// Returns whether a background job is holding a queue's lock for a long time. The job
+    /// [announces](Data::announce_lock_change) when it is done.
     #[inline]
     pub fn has_long_proposal(&self, queue_id: QueueId) -> bool {
         self.write_queues.of(queue_id).has_long_proposal()
     }
 
-    /// For a caller that visits the queues of many keys.
+    /// Returns a guard that locks one queue at a time, for visiting the queues of many keys.
     #[inline]
     pub fn queue_guard(&self) -> QueueGuard<'_> {
         QueueGuard::new(&self.write_queues)
@@ -110,10 +113,10 @@ impl Data {
         self.write_queues.flush_touched(touched);
     }
 
-    /// Blocks until all writes that these queues have now are complete.
+    /// Blocks until all writes currently in the given queues have completed.
     ///
     /// # Errors
-    /// As [`await_all`](Data::await_all).
+    /// Fails under the same conditions as [`await_all`](Data::await_all).
     pub fn await_earlier_writes(&self, queue_ids: QueueIds) -> Result<(), CommandError> {
         let earlier = queue_ids.filter_map(|queue_id| {
             let mut state = self.lock_queue(queue_id);
@@ -123,24 +126,26 @@ impl Data {
         self.await_all(&earlier.collect::<Vec<BatchId>>())
     }
 
-    /// Blocks until `is_done`, which is called with the queue locked.
+    /// Blocks until `is_done` returns `true`. The closure is called with the queue locked.
     pub fn block_until(&self, queue_id: QueueId, is_done: impl FnMut() -> bool) {
         self.write_queues.block_until(queue_id, is_done);
     }
 
-    /// Commits a batch on a single server, for a caller that has locked all keys.
+    /// Commits a batch on a standalone server. The caller must have locked all keys.
     pub fn commit_locked(&self, batch: WriteBatch, notes: Vec<Note>) -> Result<(), BatchError> {
         let proposed = self.lock_queue(QueueId::FIRST).propose_noted(batch, notes);
         self.await_commit(proposed)
     }
 
-    /// Commits a batch of reserved keys on a single server, once no other thread has locked all keys.
+    /// Commits a batch of reserved keys on a standalone server, first waiting for any lock on all
+    /// keys to be released.
     pub fn commit_reserved(&self, batch: WriteBatch) -> Result<(), BatchError> {
         let proposed = self.await_first_queue().propose(batch);
         self.await_commit(proposed)
     }
 
-    /// The same for a batch that does not count as a change of the data.
+    /// Commits a batch of internal records on a standalone server, without counting it as a change
+    /// to the dataset.
     pub fn commit_bookkeeping(&self, batch: WriteBatch) -> CommandResult {
         Bookkeeping::propose(self, self.await_first_queue(), |state| state.propose(batch))
             .commit(self)
@@ -150,22 +155,23 @@ impl Data {
         self.write_queues.of(QueueId::FIRST).lock_when(|state| !state.locks().cover_all())
     }
 
-    /// Whether a queue has no uncommitted writes.
+    /// Returns whether a queue has no uncommitted writes.
     pub fn is_quiet(&self, queue_id: QueueId) -> bool {
         self.lock_queue(queue_id).is_quiet()
     }
 
-    /// Call this after the keys of a shard have changed without its queue, as by a split.
+    /// Notifies a queue that its shard's keys have changed without going through it, for example in
+    /// a shard split.
     pub fn renew_queue(&self, queue_id: QueueId) {
         self.lock_queue(queue_id).renew();
     }
 
-    /// Why some queue refuses writes.
+    /// Returns the reason why writes are being rejected, if any queue is rejecting them.
     pub fn write_trouble(&self) -> Option<BatchError> {
         self.queue_ids().find_map(|queue_id| self.lock_queue(queue_id).trouble())
     }
 
-    /// Removes a command from those that wait for keys.
+    /// Unregisters a blocked command from the keys that it is waiting for.
     pub fn remove_waiter(&self, queue_id: QueueId, waiter: &Waiter) {
         self.lock_queue(queue_id).waiters().remove(waiter);
     }

@@ -1,4 +1,5 @@
-//! What the server may do with the store. No operation here writes a key: the queues do that.
+//! The store operations that are available to the server. None of them writes a key, because writes
+//! go through the write queues.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,27 +15,27 @@ use super::Data;
 use crate::changes::ChangeStream;
 
 impl Data {
-    // --- time ---
+    // --- Clocks and expiration ---
 
-    /// The time by which keys expire.
+    /// Returns the current time on the clock that decides when keys expire.
     #[inline]
     pub fn now(&self) -> UnixMillis {
         self.store.now()
     }
 
-    /// For loads and replicas, which hold expiry back.
+    /// Returns the expiry clock, which loads and replicas use to postpone key expiration.
     #[inline]
     pub fn expiry_clock(&self) -> &ExpiryClock {
         self.store.clock()
     }
 
-    /// The time of day by the clock that all nodes share.
+    /// Returns the current Unix time according to the clock that all nodes share.
     pub fn time_of_day(&self) -> UnixMillis {
         let clock = self.store.clock();
         clock.time_of_day(clock.running())
     }
 
-    /// Whether any key may have a deadline.
+    /// Returns whether any key may have an expiration time.
     pub fn may_expire(&self) -> bool {
         self.store.may_expire()
     }
@@ -44,7 +45,7 @@ impl Data {
         self.store.set_removal(removal);
     }
 
-    // --- figures ---
+    // --- Statistics ---
 
     pub fn store_stats(&self) -> Stats {
         self.store.stats()
@@ -62,49 +63,50 @@ impl Data {
         self.store.id()
     }
 
-    /// Grows with each applied write.
+    /// Returns the store's latest sequence number, which increases with each applied write.
     pub fn last_version(&self) -> Sequence {
         self.store.last_version()
     }
 
-    // --- data that is larger than memory ---
+    // --- Datasets that are larger than memory ---
 
-    /// Whether a read may have to wait for the disk.
+    /// Returns whether the data exceeds the available memory, so that a read may block on the disk.
     #[inline]
     pub fn exceeds_memory(&self) -> bool {
         self.store.exceeds_memory()
     }
 
-    /// Whether reads bypass the page cache.
+    /// Returns whether reads use direct I/O and bypass the page cache.
     #[inline]
     pub fn reads_directly(&self) -> bool {
         self.store.reads_directly()
     }
 
-    /// Brings the records that a command has missed into memory. Blocks.
+    /// Loads the records that a command did not find in memory, blocking until they have been read.
     pub fn fetch(&self, misses: Misses) {
-        // The record cache has a budget of its own.
+        // Do not charge this memory to the request, because the record cache has its own budget.
         aryavarth_base::heap::exempt(|| self.store.fetch(misses));
     }
 
-    /// The same for several commands, with direct reads. What remains needs [`Data::fetch`].
+    /// Loads the missed records of several commands using direct I/O. Any that remain must be
+    /// loaded with [`Data::fetch`].
     pub fn fetch_directly<'m>(&self, misses: impl IntoIterator<Item = &'m mut Misses>) {
         self.store.fetch_directly(misses);
     }
 
-    /// Sets the bytes for the record cache and the page cache together.
+    /// Sets the combined memory budget of the record cache and the page cache, in bytes.
     pub fn set_memory_budget(&self, bytes: u64) {
         self.store.set_memory_budget(bytes);
     }
 
     // --- reads of committed data ---
 
-    /// The value of a key that the server stores for itself.
+    /// Returns the value of a reserved key, which the server stores for its own use.
     pub fn reserved_value(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         self.store.get(key)
     }
 
-    /// Looks at such a value without a copy.
+    /// Passes the value of a reserved key to `read` without copying it.
     pub fn read_reserved<R>(
         &self,
         key: &[u8],
@@ -113,12 +115,14 @@ impl Data {
         self.store.reader().read(key, |entry| read(entry.value))
     }
 
-    /// Creates the keyspace `changes`, which also has the records that are no part of the data.
+    /// Creates the `changes` keyspace, which also holds bookkeeping records that are not part of
+    /// the dataset.
     pub fn open_bookkeeping(&self) -> Result<()> {
         ChangeStream::open_keyspace(&self.store, Duration::ZERO).map(drop)
     }
 
-    /// Looks at such a record. `None` if it is missing or cannot be read.
+    /// Passes a bookkeeping record to `read`. Returns `None` if the record is missing or
+    /// unreadable.
     pub fn read_bookkeeping<R>(&self, key: &[u8], read: impl Fn(EntryRef<'_>) -> R) -> Option<R> {
         self.changes.as_ref()?.keyspace().reader().read(key, read).ok()?
     }
@@ -127,20 +131,21 @@ impl Data {
         self.store.snapshot()
     }
 
-    /// Begins to read whole values as they are now.
+    /// Creates a reader that dumps complete values from a snapshot taken now.
     pub fn begin_dump(&self) -> Result<dump::Reader> {
         dump::Reader::new(&self.store)
     }
 
     // --- databases ---
 
-    /// Creates the keyspace in which a replacement collects the new keys of a database.
+    /// Creates the staging keyspace that collects a database's new keys while the dataset is being
+    /// replaced.
     pub fn open_staged(&self, database: Database) -> Result<()> {
         self.databases.open_staged(&self.store, database)
     }
 
-    /// Exchanges two databases of a single server, and notifies the clients that watch their keys.
-    /// The caller has locked all keys.
+    /// Swaps two databases on a standalone server, and notifies the clients that watch their keys.
+    /// The caller must have locked all keys.
     pub fn swap_databases(&self, one: Database, other: Database) -> Result<()> {
         let before = [one, other].map(|database| self.databases.keyspace(database));
         self.databases.swap(&self.store, one, other)?;
@@ -152,12 +157,12 @@ impl Data {
 
     // --- durability and backups ---
 
-    /// Makes all committed writes durable on this node. Blocks.
+    /// Blocks until all committed writes are durable on this node.
     pub fn sync(&self) -> Result<()> {
         self.store.sync()
     }
 
-    /// Saves the index, so that the next start is quick. Blocks.
+    /// Writes a checkpoint of the index to speed up the next startup, blocking until it is saved.
     pub fn checkpoint(&self) -> Result<()> {
         self.store.checkpoint()
     }
@@ -167,7 +172,7 @@ impl Data {
         self.store.clone().close()
     }
 
-    /// Copies the store of this node, whichever shards it has.
+    /// Copies this node's store to `directory`, even if it holds only some of the shards.
     pub fn copy_store(&self, directory: impl AsRef<Path>) -> Result<BackupReport> {
         self.store.backup(directory)
     }

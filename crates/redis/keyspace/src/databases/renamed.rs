@@ -1,25 +1,27 @@
-//! Gives the elements of large collections the slots of their keys, before a store becomes that of a
-//! cluster.
+//! Moves the elements of renamed large collections into the hash slots of their keys, before a
+//! standalone store is converted for use in a cluster.
 //!
 //! ```text
 //!  single server:  RENAME a b    b ─▶ root ─▶ elements in the slot of `a`
 //!  here:                         b ─▶ root ─▶ copies in the slot of `b`
 //! ```
 //!
-//! On a single server, `RENAME` writes only the root. In a cluster, the elements would belong to
-//! another shard than their key. The old elements are removed later, as those of any collection that
-//! is gone. After a crash, the next start begins again.
+//! On a standalone server, `RENAME` rewrites only the root record, so in a cluster the elements
+//! could belong to a different shard than their key. This module copies them, and the originals are
+//! removed later like those of any deleted collection. After a crash, the process starts over at
+//! the next startup.
 
 use aryavarth::{Effect, Entry, Keyspace, KvStore, Result, WriteBatch};
 use aryavarth_types::elements::{CollectionId, Part, owner, read_owner};
 
-/// Bytes of elements that one batch copies.
+/// Number of element bytes to copy per batch.
 const AT_ONCE: u64 = 4 << 20;
 
-/// Copies the elements of all collections in `keyspaces` that do not have the slot of their key.
+/// Copies the elements of each collection in `keyspaces` into the hash slot of its key, unless they
+/// are already there.
 ///
 /// # Errors
-/// If the store cannot be read or written.
+/// Fails if the store cannot be read or written.
 pub fn copy_to_slots(store: &KvStore, elements: &Keyspace, keyspaces: &[Keyspace]) -> Result<()> {
     let mut from = Vec::new();
     while let Some(Entry { key: element, value, .. }) = elements.first_in(from..)? {
@@ -28,7 +30,8 @@ pub fn copy_to_slots(store: &KvStore, elements: &Keyspace, keyspaces: &[Keyspace
             continue;
         };
         from = id.end_of_all();
-        // The owner is the first element. Without it, the collection was removed.
+        // A collection's first record names the key that owns it. If that record is missing, the
+        // collection has been deleted.
         let owner = read_owner(&value).filter(|_| element == id.key(Part::Owner, &[]));
         let Some((number, key)) = owner.filter(|(_, key)| !id.shares_slot_with(key)) else {
             continue;
@@ -43,7 +46,8 @@ pub fn copy_to_slots(store: &KvStore, elements: &Keyspace, keyspaces: &[Keyspace
     Ok(())
 }
 
-/// Copies the elements of a collection to another one, which then replaces it.
+/// Copies the elements of a collection to a new collection ID, and then points the root record at
+/// the copy.
 fn copy(
     store: &KvStore,
     elements: &Keyspace,

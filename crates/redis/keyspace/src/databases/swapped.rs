@@ -1,6 +1,8 @@
-//! Moves each database to the keyspace with its own number, before a store becomes that of a cluster.
+//! Moves each database into the keyspace with its own number, before a standalone store is
+//! converted for use in a cluster.
 //!
-//! On a single server, `SWAPDB` exchanges only the names of two keyspaces. One move of `db1`:
+//! On a standalone server, `SWAPDB` only swaps the names of two keyspaces, so their numbers no
+//! longer match their databases. Moving `db1` back takes three steps:
 //!
 //! ```text
 //!                       old keyspace          new keyspace
@@ -10,10 +12,12 @@
 //! ```
 //!
 //! # Invariants
-//! - Each key of a database is either in its keyspace or in its `moving-` keyspace: one batch removes it
-//!   there and writes it here. So after a crash, the next start only repeats step 3.
+//! - Each key of a database is in either its regular keyspace or its `moving-` keyspace, because a
+//!   single batch removes it from one and writes it to the other. Crash recovery therefore only has
+//!   to repeat step 3.
 //! - Names change only while all `moving-` keyspaces are durably empty.
-//! - Reserved keys stay: they belong to the keyspace with the number 0, whatever its name.
+//! - Reserved keys are never moved, because they belong to keyspace number 0 regardless of its
+//!   name.
 
 use aryavarth::{Keyspace, KvStore, Result, ScanPosition, WriteBatch};
 use aryavarth_topology::reserved::is_reserved;
@@ -22,15 +26,16 @@ use aryavarth_topology::{CLUSTERED_DATABASES, Database};
 use super::copy_entry;
 
 const MOVING: &str = "moving-";
-/// Keys of one step of a scan.
+/// Number of keys to read per scan step.
 const STEP: usize = 256;
-/// Bytes that one batch moves.
+/// Number of bytes to move per batch.
 const AT_ONCE: u64 = 4 << 20;
 
-/// Gives the first databases their numbers. Leaves a number that belongs to an application's keyspace.
+/// Moves each database that a cluster uses into the keyspace with its own number. Numbers taken by
+/// an application's keyspaces are left alone.
 ///
 /// # Errors
-/// If the store cannot be written, or a database that has to move has a corrupt record.
+/// Fails if the store cannot be written, or if a database that must move contains a corrupt record.
 pub fn move_to_own_keyspaces(store: &KvStore) -> Result<()> {
     finish_moves(store)?;
     for database in (0..CLUSTERED_DATABASES).map(Database) {
@@ -55,10 +60,10 @@ pub fn move_to_own_keyspaces(store: &KvStore) -> Result<()> {
     Ok(())
 }
 
-/// Completes a move that a crash has interrupted.
+/// Completes any database move that was interrupted by a crash.
 ///
 /// # Errors
-/// If the store cannot be read or written.
+/// Fails if the store cannot be read or written.
 pub fn finish_moves(store: &KvStore) -> Result<()> {
     moving_databases(store).iter().try_for_each(|name| move_keys(store, name))
 }
@@ -72,14 +77,14 @@ fn is_of_database(name: &str) -> bool {
     Database(number.unwrap_or(0)).keyspace_name() == name
 }
 
-/// The keyspace names of the databases that have a `moving-` keyspace.
+/// Returns the keyspace names of the databases that have a `moving-` keyspace.
 fn moving_databases(store: &KvStore) -> Vec<String> {
     let all = store.estimated_keyspaces();
     let names = all.iter().filter_map(|keyspace| keyspace.name.strip_prefix(MOVING));
     names.filter(|name| is_of_database(name)).map(str::to_owned).collect()
 }
 
-/// The name of the server's keyspace that has the number of `database`.
+/// Returns the name of the server-owned keyspace that currently occupies the number of `database`.
 fn holder_of(store: &KvStore, database: Database) -> Result<Option<String>> {
     for name in store.estimated_keyspaces().into_iter().map(|keyspace| keyspace.name) {
         if is_of_database(name.strip_prefix(MOVING).unwrap_or(&name))
@@ -91,9 +96,10 @@ fn holder_of(store: &KvStore, database: Database) -> Result<Option<String>> {
     Ok(None)
 }
 
-/// Moves a database to its `moving-` keyspace. Returns the name that its old keyspace has now.
+/// Moves a database into its `moving-` keyspace, and returns the new name of the vacated keyspace.
 fn move_database(store: &KvStore, name: &str) -> Result<String> {
-    // A move must not begin if a corrupt record would stop it, and each later start.
+    // Check for corruption first, because a corrupt record would make this move fail, and every
+    // later startup with it.
     each_key(&open(store, name)?, |_| Ok(()))?;
     let moving = format!("{MOVING}{name}");
     open(store, &moving)?;
@@ -125,7 +131,7 @@ fn move_keys(store: &KvStore, name: &str) -> Result<()> {
     store.sync()
 }
 
-/// Calls `visit` for each key of clients.
+/// Calls `visit` for each key in `keyspace`, except for the server's reserved keys.
 fn each_key(keyspace: &Keyspace, mut visit: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
     let mut position = Some(ScanPosition::START);
     while let Some(at) = position {
@@ -153,9 +159,10 @@ mod tests {
     use crate::databases::Databases;
 
     const COUNT: u16 = 20;
-    /// A cycle of three, and an exchange with a database that no cluster has.
+    /// Swaps that rotate three databases, and exchange a fourth with one whose number is too high
+    /// for a cluster.
     const SWAPS: [(u16, u16); 3] = [(0, 1), (1, 2), (3, 17)];
-    /// Each database that has keys, and the one in which they were written.
+    /// Pairs each non-empty database with the database in which its keys were originally written.
     const ORIGINS: [(u16, u16); 5] = [(0, 1), (1, 2), (2, 0), (3, 17), (17, 3)];
 
     fn store_on(disk: &SimDisk) -> KvStore {
@@ -202,7 +209,7 @@ mod tests {
             assert_eq!(stored, Some(owner(keyspace.number(), b"large")));
         }
         assert!(store.contains(FUNCTIONS).unwrap());
-        // Two keys and one element for each database, and the catalog.
+        // Expect two keys and one element record per database, plus the function catalog.
         let keys: u64 = store.keyspaces().iter().map(|keyspace| keyspace.len).sum();
         assert_eq!(keys, 3 * ORIGINS.len() as u64 + 1);
     }

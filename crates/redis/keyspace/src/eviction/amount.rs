@@ -1,20 +1,21 @@
-//! An amount of data, by each measure that can reach a limit.
+//! An amount of data, measured in each dimension that has a limit: `maxmemory` bytes, index entries
+//! and log bytes.
 
-/// What a record of the log needs besides the bytes that `maxmemory` counts, about.
+/// Approximate overhead of a log record beyond the bytes that count towards `maxmemory`.
 const RECORD: u64 = 48;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Amount {
-    /// Bytes as `maxmemory` counts them.
+    /// Bytes that count towards `maxmemory`.
     pub counted: u64,
-    /// Entries of the index.
+    /// Number of index entries.
     pub records: u64,
     /// Bytes of live records in the log.
     pub logged: u64,
 }
 
 impl Amount {
-    /// A value with this number of records.
+    /// Estimates the amount for a value of `counted` bytes that is stored in `records` records.
     pub fn of(counted: u64, records: u64) -> Amount {
         Amount { counted, records, logged: counted + records * RECORD }
     }
@@ -27,12 +28,12 @@ impl Amount {
         self.with(other, u64::saturating_add)
     }
 
-    /// What exceeds `other`, by each measure.
+    /// Returns by how much this amount exceeds `other` in each dimension, saturating at zero.
     pub fn above(self, other: Amount) -> Amount {
         self.with(other, u64::saturating_sub)
     }
 
-    /// `part` of `whole` equal shares, rounded up.
+    /// Returns the fraction `part / whole` of this amount, rounded up.
     pub fn share(self, part: u64, whole: u64) -> Amount {
         self.with(self, |all, _| all.saturating_mul(part).div_ceil(whole))
     }

@@ -1,12 +1,14 @@
-//! Chooses the keys to evict, in rounds through the log. A key is chosen only by a comparison with
-//! the keys of all databases, never with its neighbors in the log.
+//! Selects the keys to evict by scanning the log in repeated passes, called rounds. A key is always
+//! compared with the keys of all databases, never just with its neighbors in the log.
 //!
 //! ```text
 //!  a round ─┬─ keeps the keys with the lowest ranks ─▶ at its end: victims, lowest rank first
 //!           └─ samples all ranks ─▶ a bound ─▶ in the next round, keys below it are victims at once
 //! ```
 //!
-//! A round yields an eighth of the keys. There is a bound only if these are too many to keep.
+//! Each round aims to select the lowest-ranked eighth of the keys. If that is too many to hold in
+//! memory, it also estimates a rank threshold from a sample, and the next round selects keys below
+//! that threshold as soon as it finds them.
 
 use std::collections::{BinaryHeap, VecDeque};
 use std::ops::ControlFlow;
@@ -22,67 +24,67 @@ use aryavarth_types::types::{self, ValueType, is_root};
 use super::rank::{Rank, Ranking};
 use crate::scope::Scope;
 
-/// Maximum number of records that a step reads.
+/// Maximum number of records to read per step of the victim search.
 const RECORDS: usize = 4096;
-/// Maximum number of keys that a round keeps, and of ranks that it samples.
+/// Maximum number of eviction candidates, and of sampled ranks, that one pass over the log retains.
 const KEPT: usize = 4096;
-/// A round yields one in this many keys.
+/// Each pass over the log selects one in this many keys as victims.
 const SHARE: usize = 8;
-/// Victims are outdated after this multiple of the time that their round took: newer keys may have
-/// lower ranks.
+/// How long selected victims stay valid, as a multiple of the duration of the pass that found them.
+/// They expire because newer keys may rank lower.
 const LIFETIME: u32 = 4;
 
-/// A key that may be evicted. Ordered by its rank.
+/// A candidate for eviction. Candidates are ordered by rank.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Victim {
     rank: Rank,
     pub keyspace: KeyspaceNumber,
     pub key: Box<[u8]>,
     pub version: Sequence,
-    /// Its [usage](Ranking::usage) when it was chosen.
+    /// The key's [usage](Ranking::usage) at the time it was selected.
     pub usage: u64,
 }
 
-/// Where a step has ended.
+/// Whether a step of the victim search stopped within the log or reached its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     Within,
-    /// At the end of the log. The next step begins at the oldest record.
+    /// The search reached the end of the log, and will restart at the oldest record.
     AtEnd {
         met: Met,
     },
 }
 
-/// Which keys that the policy covers a round has met.
+/// The kinds of evictable keys that a pass over the log has encountered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Met {
-    /// Keys that this node can evict.
+    /// Whether the pass found keys that this node can evict.
     pub own: bool,
-    /// Keys of shards that another node leads.
+    /// Whether the pass found keys in shards that another node leads.
     pub foreign: bool,
 }
 
-/// The walk along the log.
+/// An incremental scan of the log that searches for keys to evict.
 #[derive(Default)]
 pub struct Walk {
     victims: VecDeque<Victim>,
-    /// When the victims are outdated, by the monotonic clock.
+    /// The monotonic time at which the queued victims become stale.
     outdated_at: Duration,
-    /// The time that the steps of the last round took.
+    /// Total time spent on the previous pass over the log.
     round_time: Duration,
-    /// Keys with a lower rank are victims at once.
+    /// The rank threshold below which a key becomes a victim as soon as it is found.
     bound: Option<Rank>,
     round: Round,
 }
 
-/// What a round has found among the keys that are not below the bound.
+/// The state of one pass over the log, covering the keys at or above the rank threshold.
 #[derive(Default)]
 struct Round {
     position: LogPosition,
     met: Met,
     keys: usize,
     lowest: BinaryHeap<Victim>,
-    /// Each key is in it with the same probability.
+    /// A uniform reservoir sample of the ranks seen in this pass.
     sample: Vec<Rank>,
     time: Duration,
 }
@@ -102,8 +104,9 @@ impl Round {
         }
     }
 
-    /// The bound for the next round, and the victims. A round yields twice as many for each of the
-    /// `barren_rounds` before it, as the lowest keys may be locked or written all the time.
+    /// Finishes the pass, and returns the rank threshold for the next one and the victims. The
+    /// number of victims doubles with each preceding fruitless pass, because the lowest-ranked keys
+    /// may be constantly locked or rewritten.
     fn end(mut self, barren_rounds: u32) -> (Option<Rank>, Vec<Victim>) {
         let wanted = self.keys.div_ceil(SHARE);
         let bound = (wanted > KEPT).then(|| *self.sample.select_nth_unstable(KEPT / SHARE).1);
@@ -114,7 +117,7 @@ impl Round {
 }
 
 impl Walk {
-    /// The next victim that was found.
+    /// Removes and returns the next queued victim.
     pub fn next_victim(&mut self) -> Option<Victim> {
         self.victims.pop_front()
     }
@@ -123,7 +126,7 @@ impl Walk {
         !self.victims.is_empty()
     }
 
-    /// Puts victims back that are not evicted at the moment.
+    /// Returns victims that cannot be evicted right now to the front of the queue.
     pub fn put_back(&mut self, victims: impl DoubleEndedIterator<Item = Victim>) {
         victims.rev().for_each(|victim| self.victims.push_front(victim));
     }
@@ -138,11 +141,11 @@ impl Walk {
         }
     }
 
-    /// Visits some more keys, and finds victims among them. `barren_rounds` is the number of rounds
-    /// since the last removal.
+    /// Scans the next portion of the log for victims. `barren_rounds` is the number of passes since
+    /// a key was last evicted.
     ///
     /// # Errors
-    /// If the store is closed.
+    /// Fails if the store is closed.
     pub fn step(
         &mut self,
         data: &Data,
@@ -182,7 +185,7 @@ impl Walk {
         if is_reserved(key) || data.databases.of_keyspace(keyspace).is_none() {
             return;
         }
-        // Only the leader knows how a key is used.
+        // Only the shard's leader has access statistics for the key.
         if !led.has(key) {
             self.round.met.foreign = true;
             return;
@@ -199,11 +202,13 @@ impl Walk {
     }
 }
 
-/// `None` if the policy does not cover the key, or the key is gone.
+/// Returns the eviction rank of a key, or `None` if the policy does not cover it or it no longer
+/// exists.
 fn rank(data: &Data, ranking: &Ranking, record: &CurrentRecord) -> Option<Rank> {
     let mut written = record.version;
     let mut deadline = record.expires_at;
-    // The record of a hash also expires if only all its fields do.
+    // A hash's record also has a deadline when all its fields expire, so read the deadline of the
+    // key itself.
     if is_root(record.tag) || (ranking.is_volatile() && record.tag == ValueType::Hash.tag()) {
         let keyspace = data.databases.keyspace(data.databases.of_keyspace(record.keyspace)?);
         let read = keyspace.reader().read(record.key, |entry| {
@@ -212,7 +217,8 @@ fn rank(data: &Data, ranking: &Ranking, record: &CurrentRecord) -> Option<Rank> 
         });
         let id;
         (deadline, id) = read.ok()??;
-        // A write of an element leaves the root as it is.
+        // Writing an element does not rewrite the root record, so take the newest element's version
+        // into account.
         if let Some(collection) = id.and_then(|id| data.limit.size.collection(id)) {
             written = written.max(collection.version);
         }
@@ -225,7 +231,7 @@ fn rank(data: &Data, ranking: &Ranking, record: &CurrentRecord) -> Option<Rank> 
 mod tests {
     use super::*;
 
-    /// A round over keys whose ranks fall along the log.
+    /// Simulates a pass over `keys` keys that appear in descending rank order.
     fn round(keys: u64) -> Round {
         let mut round = Round::default();
         for rank in (0..keys).rev().map(|number| [number, 0, 0]) {

@@ -1,6 +1,9 @@
-//! What happens to commands that store something while the [size](crate::eviction::size) of the data is
-//! above `maxmemory`, or above the [room](crate::eviction::room) of the machine. The thread of the eviction
-//! compares them every 10 ms.
+//! Admission control for commands that add data. Every 10 ms, the eviction thread compares the
+//! [size](crate::eviction::size) of the dataset with `maxmemory` and the
+//! [machine's limits](crate::eviction::room), and decides whether these commands run, wait or fail.
+//!
+//! The decision depends on whether the server is a cache, meaning that it has both a limit and an
+//! eviction policy:
 //!
 //! ```text
 //!  no cache   size > maxmemory, or index > room ──▶ Refused: -OOM
@@ -10,8 +13,9 @@
 //!             nothing can be evicted ──────────────▶ Refused: -OOM
 //! ```
 //!
-//! So the data can exceed the limit by what clients write between two checks, and by the writes in
-//! flight. While the server loads data or follows a source, only an index that overflows is refused.
+//! The dataset can therefore overshoot the limit by the writes in flight plus whatever clients
+//! write between two checks. While the server is loading data or replicating from a source, writes
+//! are rejected only if the index overflows.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -28,53 +32,55 @@ use crate::eviction::room::Room;
 use crate::eviction::size::DataSize;
 use crate::eviction::volume::{self, Shortage};
 
-/// Commands that store something wait while the data exceeds the limit by more than one part in this
-/// many.
+/// Commands that add data wait while the dataset exceeds its limit by more than `1 / MARGIN` of
+/// that limit.
 const MARGIN: u64 = 32;
-/// The index overflows if it exceeds its room by more than one part in this many.
+/// The index overflows when it exceeds its limit by more than `1 / OVERFLOW` of that limit.
 const OVERFLOW: u64 = 4;
-/// Maximum time for which they wait for the first count of the data, if it may exceed the limit.
+/// Maximum time that writes wait for the initial count of a dataset that may exceed its limit.
 const FIRST_COUNT: Duration = Duration::from_secs(1);
 
-/// What happens to commands that store something.
+/// Whether commands that add data are allowed, delayed or rejected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Storing {
     #[default]
     Allowed,
-    /// They wait until keys were evicted, or their space is free.
+    /// Writes wait until keys have been evicted or their disk space has been reclaimed.
     Waiting,
-    /// They are refused.
+    /// Writes are rejected with an `OOM` error.
     Refused,
 }
 
-/// Whether the data exceeds the limit.
+/// Compares the dataset with its size limits, and decides whether writes are admitted.
 #[derive(Debug)]
 pub struct DataLimit {
     pub size: Arc<DataSize>,
-    /// Locked during a comparison, so that none with older settings overwrites its result.
+    /// The current limits. The lock is held throughout a check, so that a check using older
+    /// settings cannot overwrite a newer result.
     limit: Mutex<Limit>,
     storing: AtomicU8,
-    /// [`Room::records`], for threads that must not wait for a comparison.
+    /// A copy of [`Room::records`] that can be read without waiting for the lock on the limits.
     index_room: AtomicU64,
     watches_volume: AtomicBool,
     /// Whether the live records exceeded the memory for files, but not `maxmemory`, when they were
     /// last compared.
     files_fill_memory: AtomicBool,
-    /// The search that found nothing to evict.
+    /// The most recent search that found nothing to evict, if it still applies.
     searched: Mutex<Option<Search>>,
-    /// Since when the data exceeds the limit, in microseconds of the monotonic clock plus 1; or 0.
+    /// The monotonic time in microseconds, plus 1, at which the dataset exceeded its limit. Zero
+    /// while it is within the limit.
     exceeded_since: AtomicU64,
-    /// Microseconds for which it did before.
+    /// Total microseconds that the dataset spent above its limit before the current period.
     exceeded_before: AtomicU64,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Limit {
-    /// 0 for none.
+    /// The `maxmemory` limit in bytes, or 0 if there is none.
     bytes: u64,
     policy: EvictionPolicy,
-    /// Since when there is a limit, by the monotonic clock.
+    /// The monotonic time at which the limit was enabled.
     since: Duration,
     room: Room,
     shortage: Shortage,
@@ -85,7 +91,8 @@ impl Limit {
         self.bytes > 0 && self.policy != EvictionPolicy::NoEviction
     }
 
-    /// Whether compaction should free even a little space, and do so before a write is refused.
+    /// Returns whether compaction should reclaim even small amounts of space before a write is
+    /// rejected.
     fn saves_space(&self) -> bool {
         self.is_cache() || self.room.is_in_memory()
     }
@@ -94,9 +101,9 @@ impl Limit {
 /// A search of all keys that found nothing to evict.
 #[derive(Clone, Copy, Debug)]
 pub struct Search {
-    /// When it began, by the monotonic clock.
+    /// The monotonic time at which the search began.
     pub began: Duration,
-    /// The last write before it.
+    /// The sequence number of the last write before the search began.
     pub version: Sequence,
 }
 
@@ -123,7 +130,8 @@ impl DataLimit {
         data_limit
     }
 
-    /// Begins to count the data with the first limit, and ends with none.
+    /// Sets the limit and policy. Size tracking starts when a limit is enabled and stops when it is
+    /// removed.
     fn set(&self, bytes: Bytes, policy: EvictionPolicy, store: &KvStore) {
         let mut limit = self.limit.lock();
         if (limit.bytes > 0) != (bytes.0 > 0) {
@@ -135,7 +143,8 @@ impl DataLimit {
         *self.searched.lock() = None;
     }
 
-    /// The size that is compared with the limit. `None` without a limit: nothing is counted then.
+    /// Returns the dataset size that is compared with `maxmemory`, or `None` if no limit is set, in
+    /// which case the size is not tracked.
     pub fn used(&self) -> Option<u64> {
         let is_counted = self.limit.lock().bytes > 0;
         is_counted.then(|| self.size.total())
@@ -150,7 +159,8 @@ impl DataLimit {
         }
     }
 
-    /// Wakes the commands that wait, if their wait may be over. The limit must be locked.
+    /// Publishes the admission decision, and wakes waiting commands if it has changed. The caller
+    /// must hold the `limit` lock.
     fn set_storing(&self, data: &Data, storing: Storing) {
         let before = self.storing();
         self.storing.store(storing as u8, Ordering::Relaxed);
@@ -159,14 +169,15 @@ impl DataLimit {
         }
     }
 
-    /// Refuses commands that store something, as this search found nothing to evict.
+    /// Starts rejecting commands that add data, because `search` found nothing to evict.
     pub(crate) fn refuse_after(&self, data: &Data, search: Search) {
         *self.searched.lock() = Some(search);
         self.compare(data);
         data.host.wake_workers();
     }
 
-    /// Ends the refusal, as keys were evicted.
+    /// Clears the record of a fruitless search once keys have been evicted, so that writes are no
+    /// longer rejected.
     pub(crate) fn forget_search(&self) {
         *self.searched.lock() = None;
     }
@@ -175,7 +186,7 @@ impl DataLimit {
         *self.searched.lock()
     }
 
-    /// Notes whether the data exceeds the limit, for the statistics.
+    /// Updates the statistics on how long the dataset has exceeded its limit.
     fn note_excess(&self, is_exceeded: bool, now: Duration) {
         let now = now.as_micros() as u64 + 1;
         if !is_exceeded {
@@ -188,7 +199,8 @@ impl DataLimit {
         }
     }
 
-    /// For how long the data has exceeded the limit now, and in total.
+    /// Returns how long the dataset has exceeded its limit, both in the current period and in
+    /// total.
     pub fn exceeded_for(&self) -> (Duration, Duration) {
         let since = self.exceeded_since.load(Ordering::Relaxed);
         let now = clock::monotonic().as_micros() as u64 + 1;
@@ -197,18 +209,18 @@ impl DataLimit {
         (Duration::from_micros(current), Duration::from_micros(total))
     }
 
-    /// Forgets the periods above the limit that have ended.
+    /// Resets the total time spent above the limit, except for the current period.
     pub fn reset_exceeded_time(&self) {
         self.exceeded_before.store(0, Ordering::Relaxed);
     }
 
-    /// Applies other settings.
+    /// Applies a new limit and policy, and immediately checks the dataset against them.
     pub fn apply(&self, data: &Data, limit: Bytes, policy: EvictionPolicy) {
         self.set(limit, policy, &data.store);
         self.compare(data);
     }
 
-    /// Applies a new measurement of the machine.
+    /// Updates the limits derived from the machine's available memory and disk space.
     pub fn set_room(&self, data: &Data, room: Room) {
         let mut limit = self.limit.lock();
         if std::mem::replace(&mut limit.room, room).is_in_memory() != room.is_in_memory() {
@@ -219,12 +231,12 @@ impl DataLimit {
         self.compare(data);
     }
 
-    /// Maximum number of entries in the index.
+    /// Returns the limit on the number of index entries.
     pub fn index_room(&self) -> u64 {
         self.index_room.load(Ordering::Relaxed)
     }
 
-    /// Whether the index is so far above its room that nothing at all may add to it.
+    /// Returns whether the index is so far above its limit that no writer may add to it.
     pub fn index_overflows(&self, data: &Data) -> bool {
         data.indexed_records() > self.index_capacity()
     }
@@ -234,27 +246,29 @@ impl DataLimit {
         room.saturating_add(room / OVERFLOW)
     }
 
-    /// Whether the memory for files, rather than `maxmemory`, is the reason for a refusal.
+    /// Returns whether writes are rejected because of the limit on in-memory files, rather than
+    /// `maxmemory`.
     pub fn files_fill_memory(&self) -> bool {
         self.files_fill_memory.load(Ordering::Relaxed)
     }
 
-    /// Whether a command that stores something must call [`check_volume`](DataLimit::check_volume).
+    /// Returns whether commands that add data must call [`check_volume`](DataLimit::check_volume)
+    /// first.
     #[inline]
     pub fn watches_volume(&self) -> bool {
         self.watches_volume.load(Ordering::Relaxed)
     }
 
-    /// Lets commands wait if the volume has become short: writers fill the rest of a small one before
-    /// the thread of the eviction looks again.
+    /// Applies backpressure if the volume is nearly full. Writers check this themselves because
+    /// they could fill a small volume before the eviction thread's next check.
     pub fn check_volume(&self, data: &Data) {
         if volume::is_short_here(data) {
             self.compare(data);
         }
     }
 
-    /// Compares the size of the data with the limits, and decides what happens to commands. Returns
-    /// what to evict, and the policy.
+    /// Compares the dataset with its limits and updates the admission decision. Returns the amount
+    /// to evict and the eviction policy.
     pub(super) fn compare(&self, data: &Data) -> (Amount, EvictionPolicy) {
         let mut limit = self.limit.lock();
         let now = clock::monotonic();
@@ -274,7 +288,8 @@ impl DataLimit {
         let mut excess = size.above(allowed);
         let is_index_full = excess.records > 0;
         if evicts && data.may_have_change_stream() {
-            // Eviction cannot shorten the stream. For its sake, keys give up half of the room at most.
+            // Eviction cannot shrink the change stream, so keys give up at most half of the
+            // capacity to make room for it.
             let spare = Amount::of(size.counted, records_of_keys(data)).above(allowed.share(1, 2));
             excess.records = excess.records.min(spare.records);
             excess.logged = excess.logged.min(spare.logged);
@@ -311,11 +326,13 @@ impl DataLimit {
                 Storing::Allowed
             },
         );
-        // The sizes of large collections are too low while the store counts.
+        // Evict nothing during the initial count, because the sizes of large collections are still
+        // underestimated.
         (if evicts && !is_counting { excess } else { Amount::default() }, limit.policy)
     }
 
-    /// What happens to a command that stores something, and arrived at this moment of the monotonic clock.
+    /// Returns whether a command that adds data is allowed, delayed or rejected, given its arrival
+    /// time on the monotonic clock.
     pub fn verdict(&self, data: &Data, arrived: Duration) -> Storing {
         match self.storing() {
             Storing::Refused if !self.refuses(data, arrived) => Storing::Waiting,
@@ -323,8 +340,9 @@ impl DataLimit {
         }
     }
 
-    /// Whether a command that arrived at this moment of the monotonic clock is refused because nothing can
-    /// be evicted. If keys have changed since the last search, the command waits for another one.
+    /// Returns whether a command that arrived at the given monotonic time must be rejected because
+    /// nothing can be evicted. If keys have changed since the last search, the command waits for a
+    /// new search instead.
     fn refuses(&self, data: &Data, arrived: Duration) -> bool {
         let is_cache = data.config.current().is_cache();
         let is_stream_too_long =
@@ -337,7 +355,7 @@ impl DataLimit {
     }
 }
 
-/// Number of entries in the index without those of the change stream.
+/// Returns the number of index entries, excluding those of the change stream.
 fn records_of_keys(data: &Data) -> u64 {
     data.indexed_records().saturating_sub(data.records_of_changes())
 }

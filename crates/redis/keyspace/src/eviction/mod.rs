@@ -1,4 +1,9 @@
-//! Removes keys while the data exceeds `maxmemory` or the [`room`] of the machine, by `maxmemory-policy`.
+//! Evicts keys according to `maxmemory-policy` while the dataset exceeds `maxmemory` or the
+//! machine's limits (see [`room`]).
+//!
+//! Commands record each key access in a small per-key mark. A background thread scans the log,
+//! ranks the keys by these marks, and removes those with the lowest ranks. The same thread measures
+//! the dataset at startup, or when a limit is first set.
 //!
 //! ```text
 //!  size > maxmemory ─▶ choose: a walk along the log ─▶ remove: a batch of the write path ─▶ committed
@@ -6,14 +11,14 @@
 //!                      uses: each command that uses a key
 //! ```
 //!
-//! A thread does that, and also counts the data when the server starts or gets a limit. It removes keys
-//! like any writer: the removals are in the log, so that evicted keys do not return after a crash, and
-//! in a cluster they are gone on all nodes. There, the leader of a shard evicts its keys.
+//! Evictions are ordinary logged writes, so evicted keys do not reappear after a crash. In a
+//! cluster, each shard's leader evicts its keys, and replication removes them from the other nodes.
 //!
-//! The elements of an evicted large collection are removed at once, before any other key is evicted.
-//! So are those of deleted collections, if the machine lacks room.
+//! The elements of an evicted large collection are removed immediately, before any other key is
+//! evicted. When the machine is short of resources, the elements of deleted collections are also
+//! removed first.
 //!
-//! If clients write faster than this thread removes, their commands wait: see
+//! If clients write faster than the thread can evict, their commands are delayed. See
 //! [`data_limit`](crate::eviction::limit).
 
 mod amount;
@@ -50,28 +55,32 @@ use crate::sweep;
 
 /// How often the size of the data is compared with the limit.
 const INTERVAL: Duration = Duration::from_millis(10);
-/// Number of records that a step of the first count reads.
+/// Number of records to read per step of the initial dataset count.
 const COUNTED_AT_ONCE: usize = 4096;
-/// Maximum number of batches in flight. Each takes a sync of the disk, or a round trip to other nodes.
+/// Maximum number of eviction batches in flight. Each one costs a disk sync or a round trip to
+/// other nodes.
 const BATCHES: usize = 16;
-/// Number of rounds through the log without a removal after which nothing can be evicted. Victims may
-/// have changed before they were removed.
+/// Number of fruitless passes over the log after which the evictor concludes that nothing can be
+/// evicted. One is not enough, because victims may be modified before they are removed.
 const BARREN_ROUNDS: u32 = 10;
-/// Number of such rounds after which the next one begins later, when writes in flight have completed.
+/// Number of fruitless passes over the log after which the next pass is delayed, to let in-flight
+/// writes complete.
 const QUICK_ROUNDS: u32 = 2;
-/// How long commands wait for the leaders of other shards, if only they have keys to evict.
+/// How long commands wait for other nodes to evict, when all evictable keys are in shards that
+/// those nodes lead.
 const OTHER_LEADERS: Duration = Duration::from_secs(1);
-/// Maximum number of deleted collections that a step looks at.
+/// Maximum number of deleted collections to examine per eviction step.
 const DELETED_AT_ONCE: usize = 64;
-/// How long no key is evicted while the elements of deleted collections cannot be removed.
+/// How long key eviction is postponed while a lock prevents the elements of deleted collections
+/// from being removed.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the eviction shares with the rest of the server.
+/// State shared between the eviction thread and the rest of the server.
 #[derive(Default)]
 pub struct Eviction {
-    /// How clients use keys.
+    /// Tracks how recently or how frequently keys are accessed.
     pub uses: Uses,
-    /// Number of keys evicted since the start, or since `CONFIG RESETSTAT`.
+    /// Number of keys evicted since startup or the last `CONFIG RESETSTAT`.
     pub evicted: AtomicU64,
     /// Counts, for the watchdog, how often the thread has compared the data with its limits or has
     /// checked whether its evictions are committed.
@@ -79,7 +88,7 @@ pub struct Eviction {
     signal: Arc<Signal>,
 }
 
-/// Wakes the thread when the server gets a limit, or when the server ends.
+/// Wakes the eviction thread when a limit is set or the server shuts down.
 #[derive(Default)]
 struct Signal {
     is_needed: Mutex<bool>,
@@ -87,19 +96,19 @@ struct Signal {
 }
 
 impl Eviction {
-    /// Records progress. Only the thread that evicts may call this.
+    /// Records progress for the watchdog. Only the eviction thread may call this.
     fn note_step(&self) {
         self.steps.get_or_init(Data::commit_polls_of_this_thread).fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Applies the settings.
+    /// Applies the `maxmemory` and `maxmemory-policy` settings.
     pub fn follow(&self, limit: Bytes, policy: EvictionPolicy, store: &aryavarth::KvStore) {
         let evicts = limit.0 > 0 && policy != EvictionPolicy::NoEviction;
         self.uses.keep(if evicts { Kept::of(policy) } else { Kept::Nothing }, store);
         self.set_needed(limit.0 > 0);
     }
 
-    /// Whether the thread has a limit to enforce.
+    /// Returns whether the eviction thread has a limit to enforce.
     pub(crate) fn is_needed(&self) -> bool {
         *self.signal.is_needed.lock()
     }
@@ -109,7 +118,7 @@ impl Eviction {
         self.signal.changed.notify_all();
     }
 
-    /// Wakes the thread, so that it notices the shutdown.
+    /// Wakes the eviction thread so that it notices the shutdown.
     pub fn shutdown(&self) {
         self.set_needed(true);
     }
@@ -121,10 +130,10 @@ impl Drop for Eviction {
     }
 }
 
-/// Starts the thread. It ends with the server.
+/// Spawns the eviction thread, which exits when the server shuts down.
 ///
 /// # Errors
-/// If the operating system refuses a thread.
+/// Fails if the operating system cannot create the thread.
 pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
     let signal = Arc::clone(&data.eviction.signal);
     let data = Arc::downgrade(data);
@@ -148,7 +157,7 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
     })
 }
 
-/// Evicts keys as a task of a simulated machine.
+/// Runs the eviction loop as an async task on a simulated machine.
 #[cfg(feature = "simulated-cluster")]
 pub async fn run_simulated(data: Weak<Data>) {
     let mut evictor = Evictor::default();
@@ -170,31 +179,31 @@ pub async fn run_simulated(data: Weak<Data>) {
     }
 }
 
-/// Evicts keys, one batch after the other.
+/// The state of the eviction loop, which removes keys in batches.
 #[derive(Default)]
 struct Evictor {
     policy: Option<EvictionPolicy>,
     walk: Walk,
     /// Evicted large collections whose elements are not removed yet.
     collections: Vec<CollectionId>,
-    /// Number of keys that the batches in flight remove.
+    /// Number of keys being evicted by the batches in flight.
     removed: u64,
-    /// Rounds through the log since the last removal.
+    /// Number of passes over the log since a key was last evicted.
     barren_rounds: u32,
-    /// Whether the current step has searched.
+    /// Whether the current step has already searched for victims.
     has_searched: bool,
-    /// The state before the current round through the log.
+    /// The time and store version at which the current pass over the log began.
     round: Option<Search>,
-    /// Since when the elements of deleted collections cannot be removed, by the monotonic clock.
+    /// The monotonic time since which a lock has prevented the cleanup of deleted collections.
     locked_since: Option<Duration>,
-    /// Since when commands wait, by the monotonic clock.
+    /// The monotonic time at which writes started waiting for eviction.
     waiting_since: Option<Duration>,
 }
 
 impl Evictor {
-    /// Removes some keys if the data exceeds the limit. The caller must wait until the batches have
-    /// completed, and then call [`completed`](Evictor::completed). `None` if there is nothing to do at the
-    /// moment.
+    /// Proposes evictions if the dataset exceeds its limit, or returns `None` if there is nothing
+    /// to do. The caller must wait for the returned batches and then call
+    /// [`completed`](Evictor::completed).
     fn step(&mut self, data: &Data) -> Option<Vec<BatchId>> {
         if data.shutdown.is_requested() {
             return None;
@@ -221,8 +230,8 @@ impl Evictor {
         (!batches.is_empty()).then_some(batches)
     }
 
-    /// Removes some elements of deleted collections. `None` if a command has them locked, and it is
-    /// worth waiting for it.
+    /// Removes some elements of deleted collections. Returns `None` if a command has locked them
+    /// and eviction should wait for the lock.
     fn remove_deleted(&mut self, data: &Data) -> Option<Vec<BatchId>> {
         let led = Scope::led(data);
         self.collections = data.limit.size.rootless(DELETED_AT_ONCE);
@@ -244,7 +253,7 @@ impl Evictor {
             && batches.len() < BATCHES
             && !data.shutdown.is_requested()
         {
-            // An error is left to the sweep that looks for such elements.
+            // Errors are ignored here, because the background sweep will find these elements again.
             let removal = sweep::deleted::remove_some(data, &mut self.collections);
             batches.extend(removal.batch.map(|it| it.batch));
             unfinished.extend(removal.unfinished);
@@ -253,8 +262,7 @@ impl Evictor {
         batches
     }
 
-    /// What this node must evict now. Lets commands that store something wait, if
-    /// necessary.
+    /// Returns how much this node must evict now, and applies backpressure to writes if necessary.
     fn excess(&mut self, data: &Data) -> Amount {
         data.eviction.note_step();
         let (excess, policy) = data.limit.compare(data);
@@ -264,7 +272,8 @@ impl Evictor {
         let storing = data.limit.storing();
         self.waiting_since = (storing == Storing::Waiting)
             .then(|| self.waiting_since.unwrap_or_else(clock::monotonic));
-        // If nothing could be evicted, only a write can change that.
+        // If the last search found nothing to evict, there is no point in searching again until
+        // something is written.
         let last = data.limit.last_search().map(|search| search.version);
         if excess.is_zero() || (self.round.is_none() && last == Some(data.store.last_version())) {
             self.round = None;
@@ -276,18 +285,21 @@ impl Evictor {
         excess.share(led.max(1), held.max(1))
     }
 
-    /// Removes keys until the data is within the limit, or as many as it can at once.
+    /// Evicts keys until the dataset is within its limit or the maximum number of batches is in
+    /// flight.
     fn remove(&mut self, data: &Data) -> Vec<BatchId> {
         let mut proposed = Vec::new();
         let mut proposed_size = Amount::default();
         while proposed.len() < BATCHES && !data.shutdown.is_requested() {
-            // Asked each time: clients write and delete during a search.
+            // Recompute the excess on every iteration, because clients write and delete keys
+            // concurrently.
             let excess = self.excess(data).above(proposed_size);
             let Some(policy) = self.policy.filter(|_| !excess.is_zero()) else { break };
             let ranking = Ranking::new(&data.eviction.uses, &data.store, policy);
             let Ok(removed) = remove_some(data, &mut self.walk, &ranking, excess) else { break };
             let Removed { batches, keys, size, collections } = removed;
-            // Victims may be outdated. A search before all are tried would count as a barren round.
+            // Some victims may be stale. Try all of them before searching again, or the pass would
+            // be counted as fruitless.
             if keys == 0 && !self.walk.has_victims() && !self.search(data, &ranking) {
                 break;
             }
@@ -299,7 +311,7 @@ impl Evictor {
         proposed
     }
 
-    /// Called when the batches of a step have completed.
+    /// Updates the eviction counters once the batches of a step have completed.
     fn completed(&mut self, data: &Data, is_committed: bool) {
         let removed = std::mem::take(&mut self.removed);
         if is_committed && removed > 0 {
@@ -309,15 +321,16 @@ impl Evictor {
         }
     }
 
-    /// Whether the leaders of other shards had their time to evict keys.
+    /// Returns whether the leaders of other shards have had enough time to evict keys.
     fn has_waited_in_vain(&self, data: &Data) -> bool {
         let is_over = |since| clock::monotonic().saturating_sub(since) >= OTHER_LEADERS;
         data.exceeds_limit() || self.waiting_since.is_some_and(is_over)
     }
 
-    /// Searches for victims. Returns false if nothing can be evicted at the moment.
+    /// Continues the search for victims. Returns `false` if nothing can be evicted right now.
     fn search(&mut self, data: &Data, ranking: &Ranking) -> bool {
-        // A new round would choose the keys that are on their way out, or that were just in use.
+        // Starting a new pass now would select keys that are already being evicted or were just in
+        // use.
         let is_too_soon =
             self.removed > 0 || (self.has_searched && self.barren_rounds > QUICK_ROUNDS);
         if is_too_soon && self.walk.is_between_rounds() {

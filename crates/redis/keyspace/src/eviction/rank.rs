@@ -1,23 +1,25 @@
-//! The order in which a policy evicts keys.
+//! The order in which each policy evicts keys.
 //!
-//! | policy | first | then |
+//! | policy | ordered by | ties broken by |
 //! |---|---|---|
 //! | lru | the last read or write | the last write |
-//! | lfu | the counter of uses | the last write |
-//! | ttl | the deadline | the last write |
+//! | lfu | the access counter | the last write |
+//! | ttl | the expiration time | the last write |
 //! | random | a random number | |
 //!
-//! Ranks do not depend on when they are computed, so those of a long walk can be compared.
+//! A rank does not depend on when it is computed, so ranks from different stages of a long scan are
+//! comparable.
 
 use aryavarth::{KvStore, MARKS, Sequence, UnixMillis};
 use aryavarth_settings::EvictionPolicy;
 
 use super::uses::{Moment, Uses};
 
-/// The lower, the sooner a key is evicted.
+/// A key's eviction priority. Keys with lower ranks are evicted first.
 pub type Rank = [u64; 3];
 
-/// Ranks keys by their marks. Valid until the marks age.
+/// Computes eviction ranks from the keys' access marks. A ranking is valid only until the marks are
+/// next aged.
 pub struct Ranking {
     policy: EvictionPolicy,
     moments: [Moment; MARKS],
@@ -28,7 +30,7 @@ impl Ranking {
         Ranking { policy, moments: uses.moments(store) }
     }
 
-    /// Whether the policy evicts only keys that expire.
+    /// Returns whether the policy evicts only keys that have an expiration time.
     pub fn is_volatile(&self) -> bool {
         use EvictionPolicy::{VolatileLfu, VolatileLru, VolatileRandom, VolatileTtl};
         matches!(self.policy, VolatileLfu | VolatileLru | VolatileRandom | VolatileTtl)
@@ -41,7 +43,8 @@ impl Ranking {
         };
         let [first, second] = match self.policy {
             AllKeysLru | VolatileLru => {
-                // Versions are the clock that reads and writes share, and it survives a restart.
+                // Sequence numbers act as a logical clock that orders both reads and writes and
+                // survives restarts.
                 let moment = self.moments[usize::from(mark)];
                 [written.max(moment.last_version).0, moment.began]
             }
@@ -52,7 +55,8 @@ impl Ranking {
         [first, second, written.0]
     }
 
-    /// A number that grows only when a key is used, if the policy cares for that.
+    /// Returns a number that increases only when the key is accessed, or 0 if the policy ignores
+    /// accesses.
     pub fn usage(&self, mark: u8) -> u64 {
         use EvictionPolicy::{AllKeysLfu, AllKeysLru, VolatileLfu, VolatileLru};
         match self.policy {

@@ -14,30 +14,32 @@ use super::rank::Ranking;
 use super::room::ENTRIES_OF_ELEMENT;
 use crate::Data;
 
-/// Maximum number of keys that a step removes. They are checked while their queue is locked.
+/// Maximum number of keys to evict per step, which bounds the work done while a write queue is
+/// locked.
 const AT_ONCE: usize = 256;
 
-/// What a step has removed.
+/// The result of one eviction step.
 #[derive(Default)]
 pub struct Removed {
-    /// The batches with the removals.
+    /// The proposed batches that contain the removals.
     pub batches: Vec<BatchId>,
-    /// Number of keys.
+    /// Number of keys evicted.
     pub keys: u64,
-    /// Their size, with their elements.
+    /// Total size of the evicted keys, including their elements.
     pub size: Amount,
-    /// The large collections among them.
+    /// The evicted large collections, whose elements still have to be removed.
     pub collections: Vec<CollectionId>,
 }
 
-/// Why no victim can be removed now.
+/// The error returned when eviction is temporarily suspended or all keys are locked.
 #[derive(Debug)]
 pub struct Busy;
 
-/// Removes victims of `walk` until they amount to `wanted`, but only some at once.
+/// Evicts victims from `walk` until their total size reaches `wanted` or the per-step limit is hit.
 ///
 /// # Errors
-/// If a command has locked all keys, or the server has begun to load or follow.
+/// Fails if a command has locked all keys, or the server has started loading data or replicating
+/// from a source.
 pub fn remove_some(
     data: &Data,
     walk: &mut Walk,
@@ -63,7 +65,7 @@ pub fn remove_some(
             walk.put_back(victims.into_iter().map(|(victim, _)| victim));
             continue;
         }
-        // The leader of another shard evicts its keys.
+        // Only the leader of a shard evicts its keys.
         if !data.leads(&mut state) {
             continue;
         }
@@ -85,7 +87,7 @@ pub fn remove_some(
     if is_busy && removed.keys == 0 { Err(Busy) } else { Ok(removed) }
 }
 
-/// The size of a victim with its elements. `None` if it is gone.
+/// Returns the size of a victim including its elements, or `None` if the key no longer exists.
 fn size(data: &Data, Victim { keyspace, key, .. }: &Victim) -> Option<Amount> {
     let keyspace = data.databases.keyspace(data.databases.of_keyspace(*keyspace)?);
     let read = keyspace.reader().read(key, |entry| {
@@ -99,7 +101,7 @@ fn size(data: &Data, Victim { keyspace, key, .. }: &Victim) -> Option<Amount> {
     Some(Amount { records: 1 + ENTRIES_OF_ELEMENT * collection.records, ..amount })
 }
 
-/// Whether a key was used since it was chosen.
+/// Returns whether a key has been accessed since it was selected for eviction.
 fn was_used(data: &Data, ranking: &Ranking, victim: &Victim) -> bool {
     data.databases.of_keyspace(victim.keyspace).is_some_and(|database| {
         ranking.usage(data.databases.keyspace(database).mark(&victim.key)) > victim.usage
@@ -123,10 +125,11 @@ fn remove(
         let id = CollectionId::of_record(entry.tag, entry.value);
         (entry.version == *version).then_some(id)
     });
-    // A record that cannot be read is left to the repair.
+    // Skip keys that have changed or are unreadable. An unreadable record is left for repair to
+    // handle.
     let Ok(Some(Some(collection))) = collection else { return };
     if planted::eviction_is_not_logged() {
-        // The key is gone here, and the bug is found once another node leads.
+        // Planted bug: remove the key only locally. The simulation should notice after a failover.
         let _ = data.databases.keyspace(database).remove(key);
         return;
     }

@@ -5,17 +5,18 @@
 //! is removed, and is the same on each replica and after a restart, whereas the heap shrinks late or
 //! never.
 
-/// Bytes of memory for an entry of the index, on average.
+/// Average memory used by one index entry, in bytes.
 pub const INDEX_ENTRY: u64 = 11;
-/// A record of a large collection counts as so many entries, as the index has the start of its key.
+/// Number of index entries that one record of a large collection counts as, because the index also
+/// stores a prefix of its key.
 pub const ENTRIES_OF_ELEMENT: u64 = 3;
 
-/// The result of one measurement.
+/// The limits on the dataset that follow from the machine's available memory and disk space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Room {
     /// Maximum number of entries in the index. `None` before the first measurement.
     pub records: Option<u64>,
-    /// The limit of the live records in the log. `None` while the store has ample space.
+    /// The limit on live bytes in the log, or `None` while the store has ample space.
     pub log: Option<LogRoom>,
 }
 
@@ -31,7 +32,7 @@ pub enum LogRoom {
 }
 
 impl Room {
-    /// Whether the files of the store take memory, of which there is little.
+    /// Returns whether the log is limited by memory, because the store's files are kept in memory.
     pub fn is_in_memory(self) -> bool {
         matches!(self.log, Some(LogRoom::Memory(_)))
     }

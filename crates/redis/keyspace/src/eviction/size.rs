@@ -1,4 +1,4 @@
-//! The size that `maxmemory` limits: the [footprint] of the live keys of clients.
+//! Tracks the size that `maxmemory` limits, which is the total [footprint] of all live client keys.
 //!
 //! ```text
 //!  the store reports each record that comes or goes ─┬─ key ─────▶ sum of its keyspace
@@ -6,8 +6,9 @@
 //!                                                    └─ element ─▶ sum of its collection
 //! ```
 //!
-//! So the elements of a deleted collection stop counting with the removal of its root. The sums exist
-//! only while there is a limit. After a start, one pass over the log builds them.
+//! A large collection counts towards its keyspace only while it has a root record, so deleting the
+//! root immediately discounts all its elements. The totals are maintained only while a limit is
+//! set, and are rebuilt after startup by one pass over the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,7 @@ use parking_lot::Mutex;
 
 use crate::databases::Databases;
 
-/// The sizes of keyspaces and of large collections.
+/// Running totals of the size of each keyspace and each large collection.
 #[derive(Debug)]
 pub struct DataSize(Mutex<Sums>);
 
@@ -32,26 +33,28 @@ struct Sums {
     total: u64,
     /// The highest `total` after any batch.
     peak: u64,
-    /// Not a hash table, whose growth would stop the writers.
+    /// The size of each large collection, by ID. A hash table would stall writers whenever it
+    /// resized.
     collections: BTreeMap<u128, Collection>,
-    /// The collections that have elements, but no root.
+    /// The IDs of collections that have elements but no root record.
     rootless: BTreeSet<u128>,
 }
 
-/// What is known of a large collection.
+/// Size accounting for one large collection.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Collection {
-    /// The size of its elements.
+    /// Total size of the collection's elements, in bytes.
     pub bytes: u64,
-    /// Number of the records of its elements.
+    /// Number of records that hold the collection's elements.
     pub records: u64,
     /// The version of the newest element that was written.
     pub version: Sequence,
-    /// Number of keys with its root. Two while it is renamed.
+    /// Number of keys whose root record points to this collection. There are briefly two during a
+    /// rename.
     roots: u16,
-    /// The keyspace of the newest root.
+    /// The keyspace that contains the collection's newest root record.
     keyspace: Option<KeyspaceNumber>,
-    /// The keyspace of its elements.
+    /// The keyspace that contains the collection's elements.
     elements: Option<KeyspaceNumber>,
 }
 
@@ -61,7 +64,8 @@ impl DataSize {
         DataSize(Mutex::new(Sums { keyspaces, ..Sums::default() }))
     }
 
-    /// The size of all databases. Too low while the store [counts](aryavarth::KvStore::is_counting).
+    /// Returns the size of all databases in bytes. This is an underestimate while the store is
+    /// still [counting](aryavarth::KvStore::is_counting).
     pub fn total(&self) -> u64 {
         self.0.lock().total
     }
@@ -75,15 +79,15 @@ impl DataSize {
         self.0.lock().collections.get(&id.to_bits()).copied()
     }
 
-    /// Up to `most` collections that are deleted, or not complete yet. Their elements do not count for
-    /// `maxmemory`, but they are in the index and on the disk.
+    /// Returns up to `most` collections that are deleted or still being built. Their elements do
+    /// not count towards `maxmemory`, but still occupy the index and the disk.
     pub fn rootless(&self, most: usize) -> Vec<CollectionId> {
         self.0.lock().rootless.iter().take(most).map(|id| CollectionId::from_bits(*id)).collect()
     }
 }
 
 impl Sums {
-    /// Adds a record if `sign` is 1, and subtracts it if that is -1.
+    /// Adds a record to the totals if `sign` is 1, or subtracts it if `sign` is -1.
     fn count(&mut self, weight: &Weight, sign: i16) {
         let bytes = weight.bytes as i64 * i64::from(sign);
         if weight.kind == KeyspaceKind::Hashed {
@@ -113,7 +117,8 @@ impl Sums {
         self.total += *sum;
     }
 
-    /// Changes a collection, and the sum of the keyspace with its root.
+    /// Applies `change` to a collection, and updates the total of the keyspace that contains its
+    /// root.
     fn change_collection(&mut self, id: u128, change: impl FnOnce(&mut Collection)) {
         let collection = self.collections.entry(id).or_default();
         let before = *collection;

@@ -1,5 +1,5 @@
-//! Moments of the past: many of the last seconds, and fewer the longer ago they are. So the time since
-//! any event is known with about the same relative precision.
+//! A bounded history of timestamps that is dense for the last few seconds and sparser further back,
+//! so that the age of any event is known with roughly the same relative precision.
 //!
 //! ```text
 //!  ──┬───────────────┬───────┬───┬─┬┬┬▶ now
@@ -7,14 +7,14 @@
 
 use std::time::Duration;
 
-/// A moment, and something that was true then.
+/// A timestamp and the value observed at that time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Point<T> {
     pub at: Duration,
     pub value: T,
 }
 
-/// At most `capacity` points, oldest first.
+/// A history of at most `capacity` timestamped values, oldest first.
 #[derive(Debug)]
 pub struct Timeline<T> {
     points: Vec<Point<T>>,
@@ -31,8 +31,8 @@ impl<T> Timeline<T> {
         &self.points
     }
 
-    /// Adds the present moment. If there is no room, drops the point that is missed least, and returns
-    /// its index.
+    /// Appends a point for the current time. If the timeline is full, drops the point whose loss
+    /// costs the least precision and returns its index.
     pub fn add(&mut self, at: Duration, value: T) -> Option<usize> {
         let dropped = (self.points.len() == self.capacity).then(|| self.least_missed(at));
         if let Some(dropped) = dropped {
@@ -42,8 +42,8 @@ impl<T> Timeline<T> {
         dropped
     }
 
-    /// The point whose neighbors are closest to each other, relative to their age. Not the oldest one, so
-    /// that the whole time stays covered.
+    /// Returns the index of the point whose neighbors are closest together relative to their age.
+    /// The oldest point is never chosen, so that the whole period stays covered.
     fn least_missed(&self, now: Duration) -> usize {
         let gap = |index: usize| {
             let before = self.points[index - 1].at;

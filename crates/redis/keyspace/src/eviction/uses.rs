@@ -1,13 +1,15 @@
-//! How clients use keys: when they last did, or how often they do. The store keeps a mark of 5 bits for
-//! each key.
+//! Tracks how recently or how frequently keys are accessed, using a 5-bit mark that the store keeps
+//! for each key. The meaning of a mark depends on the eviction policy:
 //!
 //! ```text
 //!  lru, ttl, random   the number of a moment; 31 is now
 //!  lfu                a logarithmic counter
 //! ```
 //!
-//! Moments are renumbered while time passes, so 31 numbers cover days. Counters fade by one each minute,
-//! as in Redis. Both need a pass over all marks, which takes less than a hundredth of the time.
+//! Five bits cannot hold a timestamp, so a mark identifies the period in which the key was last
+//! accessed. Old periods are merged and renumbered as time passes, which lets 31 values cover days.
+//! Frequency counters decay by one per minute, as in Redis. Both kinds of aging require a pass over
+//! all marks, and these passes take less than 1% of the time.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
@@ -19,26 +21,27 @@ use parking_lot::Mutex;
 
 use super::timeline::{Point, Timeline};
 
-/// The number of the present moment. 0 is for keys that were not used since they were written.
+/// The mark of keys accessed in the current period. Mark 0 means that a key has not been accessed
+/// since it was written.
 const NOW: u8 = MARKS as u8 - 1;
-/// Minimum time between two moments.
+/// Minimum duration of one access period.
 const MOMENT: Duration = Duration::from_millis(50);
-/// Passes over all marks take at most one part in this many of the time.
+/// Limits the aging of access marks to `1 / PASS_SHARE` of the elapsed time.
 const PASS_SHARE: u32 = 100;
-/// How often counters fade.
+/// The interval at which LFU counters decay.
 const FADING: Duration = Duration::from_secs(60);
-/// Number of writes whose times are known.
+/// Number of samples kept for mapping sequence numbers to write times.
 const KNOWN_WRITES: usize = 64;
 
-/// What the marks of keys mean.
+/// The kind of access statistics that the per-key marks record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kept {
     #[default]
     Nothing,
-    /// When the keys were last used.
+    /// Marks record when each key was last accessed.
     Times,
-    /// How often the keys are used.
+    /// Marks record how frequently each key is accessed.
     Counts,
 }
 
@@ -51,28 +54,31 @@ impl Kept {
         }
     }
 
-    /// The time between two passes over the marks.
+    /// Returns the minimum interval between two passes that age the access marks.
     fn interval(self) -> Duration {
         if self == Kept::Counts { FADING } else { MOMENT }
     }
 }
 
-/// A period in which keys were used. The default precedes all others.
+/// A period of time whose key accesses share one mark. The default value precedes all other
+/// periods.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Moment {
-    /// In microseconds of the monotonic clock, plus 1.
+    /// The start of the period on the monotonic clock, in microseconds plus 1.
     pub began: u64,
-    /// The last write before its end.
+    /// The sequence number of the last write before the period ended.
     pub last_version: Sequence,
 }
 
-/// The counters of Redis that 5 bits stand for. A new key has the first one.
+/// The Redis LFU counter value that each 5-bit mark represents. A new key starts at the first
+/// value.
 const COUNTERS: [u8; MARKS] = [
     5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 17, 19, 21, 24, 27, 30, 34, 38, 43, 48, 54, 61, 69, 78,
     88, 100, 120, 145, 175, 210, 255,
 ];
 
-/// Number of uses after which Redis reaches a counter on average, with its default `lfu-log-factor`.
+/// Returns the average number of accesses that Redis needs to reach `counter` with its default
+/// `lfu-log-factor`.
 const fn uses_of(counter: u8) -> u32 {
     let above = counter as u32 - 5;
     5 * above * above - 4 * above
@@ -81,17 +87,17 @@ const fn uses_of(counter: u8) -> u32 {
 #[derive(Default)]
 pub struct Uses {
     kept: AtomicU8,
-    /// Whether a key was used in the present moment.
+    /// Whether any key has been accessed in the current period.
     has_present: AtomicBool,
     history: Mutex<History>,
 }
 
 struct History {
-    /// The ends of moments 1 to 30, without those that have not begun, and the last write of each.
+    /// The end time and last sequence number of each completed access period, for up to 30 periods.
     moments: Timeline<Sequence>,
     writes: Timeline<Sequence>,
     next_pass: Duration,
-    /// Number of times that counters have faded.
+    /// Number of times the LFU counters have decayed.
     fadings: u64,
 }
 
@@ -113,7 +119,7 @@ impl Uses {
         }
     }
 
-    /// Notes that a client has used a key.
+    /// Records that a client has accessed `key`.
     #[inline]
     pub fn note(&self, keyspace: &Keyspace, key: &[u8]) {
         match self.kept() {
@@ -128,7 +134,7 @@ impl Uses {
         }
     }
 
-    /// Begins to keep something else. The marks so far mean nothing then.
+    /// Switches the tracking mode, discarding all existing access marks if it changes.
     pub fn keep(&self, kept: Kept, store: &KvStore) {
         if self.kept() == kept {
             return;
@@ -143,7 +149,7 @@ impl Uses {
         self.kept.store(kept as u8, Ordering::Relaxed);
     }
 
-    /// Lets the marks age. Called several times a second.
+    /// Ages the access marks if a pass is due. Called several times per second.
     pub fn age(&self, store: &KvStore) {
         let mut history = self.history.lock();
         let now = clock::monotonic();
@@ -173,11 +179,12 @@ impl Uses {
         history.next_pass = now + self.kept().interval().max(took * PASS_SHARE);
     }
 
-    /// How long ago a key with this mark and version was last read or written. The longer ago, the less
-    /// precise: the result may be up to three quarters too short, and is never too long.
+    /// Estimates the time since a key with this mark and version was last read or written.
+    /// Precision decreases with age: the estimate may be up to 75% too short, but is never too
+    /// long.
     pub fn idle_time(&self, mark: u8, version: Sequence) -> Duration {
         if version == Sequence(0) {
-            // Not committed yet.
+            // Version 0 means that the key's last write has not been committed yet.
             return Duration::ZERO;
         }
         let history = self.history.lock();
@@ -192,7 +199,7 @@ impl Uses {
         })
     }
 
-    /// The moment for which each mark stands.
+    /// Returns the access period that each mark represents.
     pub fn moments(&self, store: &KvStore) -> [Moment; MARKS] {
         let history = self.history.lock();
         let mut moments = [Moment::default(); MARKS];
@@ -210,10 +217,11 @@ impl Uses {
 }
 
 impl History {
-    /// Ends the present moment. Returns the new numbers of the moments.
+    /// Closes the current access period and starts a new one. Returns the mapping from old marks to
+    /// new marks.
     fn begin_moment(&mut self, now: Duration, last_version: Sequence) -> [u8; MARKS] {
-        // The latest moment that has ended is 30, the one before it 29, and so on. If one is dropped, its
-        // keys belong to the next one, and earlier moments keep their numbers.
+        // The most recently completed period is number 30, the one before it 29, and so on. When a
+        // period is dropped, its keys join the next one, and earlier periods keep their numbers.
         let last_kept = self.moments.add(now, last_version).map_or(0, |dropped| dropped as u8 + 1);
         std::array::from_fn(|mark| {
             let moment = mark as u8;
@@ -221,7 +229,7 @@ impl History {
         })
     }
 
-    /// When a moment ended.
+    /// Returns the end time and last sequence number of a completed access period.
     fn end_of(&self, moment: u8) -> Option<Point<Sequence>> {
         let points = self.moments.points();
         let from_end = usize::from(NOW - moment);
@@ -229,7 +237,8 @@ impl History {
     }
 }
 
-/// The mark after another use. The higher a counter, the less likely it grows.
+/// Returns a key's LFU mark after one more access. The higher the counter, the less likely it is to
+/// increase.
 fn counted(mark: u8) -> u8 {
     let mark = usize::from(mark).min(MARKS - 1);
     let Some(next) = COUNTERS.get(mark + 1) else { return mark as u8 };
@@ -237,8 +246,8 @@ fn counted(mark: u8) -> u8 {
     mark as u8 + u8::from(fastrand::u32(..uses) == 0)
 }
 
-/// The marks after counters have faded by one, for the time with this number. Where two marks are
-/// several counters apart, they fade every so many times.
+/// Returns the mapping from old to new marks for decay step number `time`. A mark that is `n`
+/// counter values above the next lower one decays only on every `n`th step.
 fn faded(time: u64) -> [u8; MARKS] {
     std::array::from_fn(|mark| {
         let Some(lower) = mark.checked_sub(1) else { return 0 };
@@ -247,7 +256,7 @@ fn faded(time: u64) -> [u8; MARKS] {
     })
 }
 
-/// The counter that Redis would show for a key with this mark.
+/// Returns the LFU counter that Redis would report for a key with this mark.
 pub fn frequency(mark: u8) -> u8 {
     COUNTERS[usize::from(mark).min(MARKS - 1)]
 }
@@ -259,7 +268,8 @@ mod tests {
     #[test]
     fn counters_grow_like_those_of_redis_and_fade() {
         fastrand::seed(7);
-        // The averages of redis-benchmark in the documentation of Redis, with the default factor.
+        // The expected ranges come from the redis-benchmark averages in the Redis documentation,
+        // for the default `lfu-log-factor`.
         for (uses, least, most) in [(1, 6, 6), (100, 7, 13), (1000, 14, 25), (100_000, 100, 200)] {
             let mark = (0..uses).fold(0, |mark, _| counted(mark));
             assert!((least..=most).contains(&frequency(mark)), "{uses}: {}", frequency(mark));
@@ -275,7 +285,7 @@ mod tests {
     #[test]
     fn moments_are_renumbered_as_they_pass() {
         let mut history = History::default();
-        // A key for each second, used in it, and none later.
+        // Simulate one key per second, each accessed in that second and never again.
         let mut marks: Vec<u8> = Vec::new();
         const SECONDS: u64 = 5000;
         for second in 1..=SECONDS {

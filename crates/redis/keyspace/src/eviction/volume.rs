@@ -7,16 +7,16 @@ use aryavarth::Fullness;
 
 use crate::Data;
 
-/// Maximum wait. Then commands run, and fail if the disk is full. Raft logs keep their entries, and
-/// so their segments, for some seconds.
+/// Maximum time that writers wait for free space, after which they run and fail if the disk is
+/// full. The wait is long because Raft logs pin their segments for several seconds.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Since when space is short, by the monotonic clock.
+/// Records the monotonic time at which disk space became scarce, if it currently is.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Shortage(Option<Duration>);
 
 impl Shortage {
-    /// Checks the disks. Returns whether writers must wait.
+    /// Checks the free disk space, and returns whether writers must wait for compaction.
     pub fn delays_writers(&mut self, data: &Data, now: Duration) -> bool {
         self.0 = is_short(data).then(|| self.0.unwrap_or(now));
         let must_wait = self.0.is_some_and(|since| now < since + TIMEOUT);
@@ -31,13 +31,16 @@ impl Shortage {
     }
 }
 
-/// Whether the disk of this node is about to refuse writes. Cheap while it has ample space.
+/// Returns whether this node's disk is about to reject writes. The check is cheap while there is
+/// ample space.
 pub fn is_short_here(data: &Data) -> bool {
-    // The leader of a shard refuses writes earlier than a disk does.
+    // A cluster uses a lower threshold, because a shard's leader rejects writes before the disk
+    // does.
     data.store.fullness() >= if data.cluster.is_some() { Fullness::Nearly } else { Fullness::Tight }
 }
 
-/// In a cluster, only the majority of each shard that this node leads matters.
+/// Returns whether disk space is low. In a cluster, this considers only a quorum of each shard that
+/// this node leads.
 fn is_short(data: &Data) -> bool {
     let Some(cluster) = &data.cluster else { return is_short_here(data) };
     data.write_queues

@@ -1,4 +1,5 @@
-//! What consecutive commands of one client share: a reader of the store, and the lock of a write queue.
+//! State shared by consecutive commands from one client, such as the store reader and the write
+//! queue lock.
 
 use aryavarth::{Claim, Keyspace, Reader, Snapshot, Term, UnixMillis};
 use aryavarth_base::containment::uncontained;
@@ -19,31 +20,35 @@ use crate::{Data, Lookups, Sender};
 /// The replica from which a command reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// The only copy, on a server without a cluster.
+    /// The only copy of the data, on a standalone server.
     Single,
-    /// The replica of the leader. This node leads in this term.
+    /// This node is the shard's leader in the given term.
     Leader(Term),
-    /// A replica that does not lead. The effects in its queue are of an earlier term.
+    /// This node is a follower, so any uncommitted writes in its queue are left over from an
+    /// earlier term.
     Follower,
 }
 
-/// The clock by which a command sees keys and fields as expired.
+/// The clock that decides whether a command sees keys and fields as expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadClock {
-    /// The clock by which the store removes them.
+    /// The expiry clock, which the store uses to remove expired keys.
     Expiry,
-    /// For the clients of a replica, whose expiry clock waits for the source.
+    /// The running clock. Clients of a replica use it because the replica's expiry clock is held
+    /// back to wait for the primary.
     Running,
 }
 
 /// Where a command finds its keys while all data is being replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyView {
-    /// In its database, as at all other times.
+    /// Keys are looked up in the selected database, as in normal operation.
     Database,
-    /// In the [staged](Database::staged) twin of its database, while the old keys are being removed.
+    /// Keys are looked up in the [staged](Database::staged) database while the old keys are being
+    /// removed.
     Staged,
-    /// In the staged twin or else in the database, while the new keys are being moved from the one to the other.
+    /// Keys are looked up first in the staged database and then in the regular one, while the new
+    /// keys are being moved between them.
     StagedOrMoved,
 }
 
@@ -56,66 +61,70 @@ pub struct DataAccess<'s> {
     pub(super) reader: Reader<'s>,
     pub(super) clock: ReadClock,
     pub(super) attempt: Attempt,
-    /// Set by the first write of the current request. Its queue stays locked from then on.
+    /// The rollback point set by the current request's first write. The write queue stays locked
+    /// from then on.
     first_write: Option<RequestStart>,
-    /// What a long command reads instead of the newest state.
+    /// The snapshot that a long-running command reads instead of the latest state.
     pub(super) snapshot: Option<Snapshot>,
     /// The database of the current command.
     pub(super) database: Database,
-    /// The keyspace of that database, from which `reader` reads.
+    /// The keyspace of the selected database, which `reader` reads from.
     pub(super) keyspace: &'s Keyspace,
     /// Where the current command looks up keys. Scans and writes always use `keyspace`.
     pub(super) view: KeyView,
-    /// Private, because a thread must interrupt `reader` while it waits for a queue.
+    /// Holds the write queue lock. This is private because `reader` must be suspended while waiting
+    /// for the lock.
     guard: QueueGuard<'s>,
     pub(super) lookups: &'s Lookups,
-    /// Whether a command has found a large collection, so that the next ones may, too.
+    /// Whether a command has encountered a large collection, which suggests that the following
+    /// commands will too.
     pub(super) has_found_collection: bool,
     pub(super) tally: Tally,
     /// The replica that the current request reads.
     pub(super) source: Source,
-    /// Held while a request reads several records of a follower.
+    /// The lock held while a request reads several records on a follower.
     pub(super) records_lock: Option<RecordsLock>,
-    /// Bytes that `check_all` has checked and the current command has yet to write.
+    /// Bytes that `check_all` has approved but the current command has not written yet.
     pub(super) unwritten: u64,
     /// Whether the open batch may be proposed to make room for the current command. `false` once
     /// the command may have written something, because all its effects must be in one batch.
     pub(super) may_make_room: bool,
-    /// Whether the current command has written something. Until then, it may write elements of a new
-    /// collection in batches before the one with its other effects.
+    /// Whether the current command has written anything. Until it has, it may write the elements of
+    /// a new collection in separate batches, ahead of its other effects.
     pub(super) has_written: bool,
-    /// The weakest claim that the writes of the current command get. A script raises it where Redis
-    /// would let the script continue above `maxmemory`.
+    /// The minimum claim on disk space that the current command's writes declare. A script raises
+    /// it where Redis would let the script continue above `maxmemory`.
     pub(super) least_claim: Claim,
     /// Whether the current command has looked up a key. Only set while eviction tracks uses of keys.
     pub(super) has_looked_up: bool,
-    /// The elements of large collections that the current command reads.
+    /// Tracks and limits how many elements of large collections the current command reads.
     pub(super) element_reads: ElementReads,
     pub(super) thread: Thread,
-    /// Whether the job of this thread continues after its client was killed.
+    /// Whether this thread's job keeps running after its client is killed.
     pub(super) outlives_client: bool,
     pub(super) editor: Editor,
-    /// Whether a change of an element has failed, so that the writes of the command are incomplete.
+    /// Whether an element update has failed, leaving the command's writes incomplete.
     pub(super) is_torn: bool,
-    /// The memory of the current command.
+    /// Measures the memory that the current command allocates.
     pub(super) memory: Metered<'s>,
-    /// Why a write of the current command was left out.
+    /// The error that caused one of the current command's writes to be skipped.
     pub(super) refused_write: Option<CommandError>,
-    /// The described change that the current command is writing.
+    /// The change that the current command is writing, if it is being described for replicas.
     pub(super) change: Option<OpenChange>,
-    /// The keys that commands have opened, if a test wants to know them.
+    /// The keys that commands have opened, recorded only when a test asks for them.
     #[cfg(any(test, feature = "simulation"))]
     pub(super) opened: Option<Vec<(Vec<u8>, aryavarth_acl::Opening)>>,
 }
 
-/// Whether a record that expires at `expires_at` is [hidden](DataAccess::hidden_until).
+/// Returns whether a record that expires at `expires_at` is [hidden](DataAccess::hidden_until) from
+/// the client.
 #[inline]
 pub(super) fn is_hidden(expires_at: Option<UnixMillis>, until: Option<UnixMillis>) -> bool {
     until.zip(expires_at).is_some_and(|(until, deadline)| deadline <= until)
 }
 
 impl<'s> DataAccess<'s> {
-    /// Begins to serve requests of `sender`.
+    /// Creates the access state for a series of requests from `sender`.
     #[inline]
     pub fn new(
         data: &'s Data,
@@ -157,7 +166,7 @@ impl<'s> DataAccess<'s> {
         }
     }
 
-    /// Called before each command that runs on a worker.
+    /// Resets the per-command state. Called before each command that runs on a worker.
     #[inline]
     pub fn begin_command(&mut self, mode: Mode) {
         self.unwritten = 0;
@@ -170,27 +179,29 @@ impl<'s> DataAccess<'s> {
         self.element_reads = ElementReads::ON_WORKER;
     }
 
-    /// Called after each request: the next one may have another shard.
+    /// Releases the current replica after a request, because the next request may target a
+    /// different shard.
     #[inline]
     pub fn leave_replica(&mut self) {
         self.source = Source::Single;
         self.records_lock = None;
     }
 
-    /// The time by which the current command sees keys as expired.
+    /// Returns the timestamp against which the current command checks for expiration.
     #[inline]
     pub fn now(&self) -> UnixMillis {
         self.hidden_until().unwrap_or_else(|| self.reader.now())
     }
 
-    /// The latest deadline that hides a key which the store still has. `None` if the store decides.
+    /// Returns the time up to which expired keys must be hidden even though the store still has
+    /// them, or `None` if the store's own expiry check is sufficient.
     #[inline]
     pub(crate) fn hidden_until(&self) -> Option<UnixMillis> {
         (self.clock == ReadClock::Running).then(|| self.reader.beginning())
     }
 
-    /// Selects the database of the next command. A write has locked its queue before, so that
-    /// `SWAPDB` cannot run at the same time.
+    /// Selects the database for the next command. A write command must lock its queue first, so
+    /// that `SWAPDB` cannot run concurrently.
     #[inline]
     pub fn select(&mut self, database: Database) {
         let data = self.data;
@@ -199,26 +210,27 @@ impl<'s> DataAccess<'s> {
         (self.database, self.keyspace) = (database, keyspace);
     }
 
-    /// Locks a queue until this is dropped, or until the caller asks for another queue.
+    /// Locks a write queue. The lock is held until `self` is dropped or a different queue is
+    /// requested.
     #[inline]
     pub fn queue(&mut self, queue_id: QueueId) -> &mut State {
         self.guard.lock_as_reader(queue_id, &mut self.reader)
     }
 
-    /// As [`queue`](DataAccess::queue), for a caller that changes blocks.
+    /// Like [`queue`](DataAccess::queue), but also returns the block editor.
     #[inline]
     pub(super) fn queue_and_editor(&mut self, queue_id: QueueId) -> (&mut State, &mut Editor) {
         (self.guard.lock_as_reader(queue_id, &mut self.reader), &mut self.editor)
     }
 
-    /// As [`queue`](DataAccess::queue), for a caller that needs the reader, too.
+    /// Like [`queue`](DataAccess::queue), but also returns the store reader.
     #[inline]
     pub(super) fn queue_and_reader(&mut self, queue_id: QueueId) -> (&mut State, &Reader<'s>) {
         (self.guard.lock_as_reader(queue_id, &mut self.reader), &self.reader)
     }
 
-    /// Locks a queue for `work`, which may propose a batch. On a full disk that frees space first, which
-    /// waits for all readers.
+    /// Locks a queue and runs `work`, which may propose a batch. The store reader is suspended,
+    /// because proposing on a full disk first reclaims space, which waits for all readers.
     pub fn proposing<R>(&mut self, queue_id: QueueId, work: impl FnOnce(&mut State) -> R) -> R {
         let state = self.guard.lock_as_reader(queue_id, &mut self.reader);
         uncontained(|| self.reader.interrupted(|| work(state)))
@@ -244,7 +256,8 @@ impl<'s> DataAccess<'s> {
         self.guard.release();
     }
 
-    /// Called before anything is added to the open batch of a queue.
+    /// Records the request's rollback point and its claim on disk space. Must be called before
+    /// adding anything to a queue's open batch.
     #[inline]
     pub(super) fn note_write(&mut self, queue_id: QueueId, claim: Claim) {
         if self.first_write.is_none() {
@@ -254,12 +267,13 @@ impl<'s> DataAccess<'s> {
         self.queue(queue_id).declare(claim);
     }
 
-    /// Called when the open batch is proposed. The request has written nothing visible until then.
+    /// Clears the rollback point when the open batch is proposed. The request must not have made
+    /// any visible writes yet.
     pub(super) fn note_proposed(&mut self) {
         self.first_write = None;
     }
 
-    /// Takes back the writes of the current request. Returns whether it had any.
+    /// Rolls back the writes of the current request, and returns whether there were any.
     #[cold]
     pub fn undo_writes(&mut self) -> bool {
         let Some(start) = self.first_write.take() else { return false };
@@ -267,7 +281,8 @@ impl<'s> DataAccess<'s> {
         true
     }
 
-    /// Ends the [`Attempt`]. Takes its writes back if it has missed a record.
+    /// Finishes the current [`Attempt`], rolling back its writes if it needed a record that was not
+    /// in memory.
     pub fn end_attempt(&mut self) {
         if std::mem::replace(&mut self.attempt, Attempt::NONE).has_missed() {
             self.undo_writes();
@@ -325,7 +340,7 @@ impl<'s> DataAccess<'s> {
         self.tally = tally;
         self.snapshot = snapshot;
         self.select(database);
-        // Fixes the time for expiry now, together with that of the snapshot.
+        // Pin the timestamp used for expiry now, so that it matches the snapshot.
         self.reader.now();
     }
 

@@ -1,4 +1,5 @@
-//! All keys of a database: counts, lists, draws and removes them. Scans take many short steps.
+//! Operations on all keys of a database: counting, listing, random selection and removal. Scans
+//! proceed in many short steps.
 
 mod count;
 mod random;
@@ -30,18 +31,20 @@ use crate::error::{CommandError, CommandResult, DISCONNECTED};
 use crate::handles::access::is_hidden;
 use crate::handles::context::Mode;
 
-/// Keys of the first step: enough for a search for any key.
+/// Number of keys in the first step of a scan, which is enough when the caller needs just any one
+/// key.
 const FIRST_STEP: usize = 1 << 8;
-/// Maximum number of keys of a step.
+/// Maximum number of keys in one step of a scan.
 const LONGEST_STEP: usize = 1 << 16;
 
 const ENDING: CommandError = CommandError::retry("TRYAGAIN This node is shutting down");
 
-/// The command that scans all keys of its database, and its client.
+/// The command and client on whose behalf a database is being scanned.
 #[derive(Clone)]
 struct Asker {
     mode: Mode,
-    /// Whether it is part of a unit that ends with its connection.
+    /// Whether the command is part of a transaction or script that is cancelled when its connection
+    /// closes.
     is_in_stoppable_unit: bool,
     keyspace: Keyspace,
     client: Arc<ClientFlags>,
@@ -61,8 +64,9 @@ impl Asker {
         !is_hidden(entry.expires_at, self.hidden_until)
     }
 
-    /// Ends a scan if the server is closing or the client has left. A transaction on a worker goes
-    /// on, so that it is not left half done.
+    /// Fails if the scan should be cancelled because the server is closing or the client has
+    /// disconnected. A transaction on a worker is never cancelled, so that it is not left half
+    /// done.
     fn check(&self, data: &Data) -> CommandResult {
         match self.mode {
             Mode::Transaction if !self.is_in_stoppable_unit => Ok(()),
@@ -73,8 +77,8 @@ impl Asker {
     }
 }
 
-/// Runs a job that reads many keys on another thread. In a transaction or a script it runs at once,
-/// which must not happen during an attempt.
+/// Runs a job that reads many keys on another thread. Inside a transaction or script, the job runs
+/// inline instead, so any non-blocking attempt is abandoned first.
 fn offload(
     cx: &mut Context<'_, '_>,
     reply: &mut Reply<'_>,
@@ -86,11 +90,11 @@ fn offload(
     cx.offload(reply, job)
 }
 
-/// Calls `show` for every entry of the asker's database until it returns `Break`.
+/// Calls `show` for every entry in the command's database until it returns `Break`.
 ///
 /// # Errors
-/// If the server is closing or the client has left. If a key is corrupt, after all others were
-/// shown.
+/// Fails if the server is closing or the client has disconnected. A corrupt key is reported only
+/// after all other keys have been visited.
 fn each_entry(
     data: &Data,
     asker: &Asker,
@@ -117,8 +121,8 @@ fn each_entry(
     corruption.map_or(Ok(()), |corruption| Err(corruption.into()))
 }
 
-/// Calls `show` for every key of a snapshot of the asker's database. Returns `false` if the snapshot has
-/// ended before, as on a full disk. Fails as [`each_entry`] does.
+/// Calls `show` for every key in a snapshot of the command's database. Returns `false` if the
+/// snapshot is invalidated early, for example on a full disk. Fails like [`each_entry`].
 fn each_key_of_snapshot(
     data: &Data,
     asker: &Asker,

@@ -1,4 +1,7 @@
-//! An attempt at a request on a thread that must not wait for the disk.
+//! Runs a request optimistically on a thread that must not block on the disk.
+//!
+//! During such an attempt, reading a record that is not in memory fails and is recorded as a miss.
+//! The request is then rolled back, and runs again once another thread has fetched the record.
 //!
 //! ```text
 //!  begin ─▶ reads fail for records that are not in memory ─▶ end ─ no miss ─▶ the reply counts
@@ -6,21 +9,22 @@
 //!    └──────────────── another thread has fetched the misses ◀─┘
 //! ```
 //!
-//! A miss decides at the end, whatever the command has made of the failed read. So no command needs
-//! code for this, and none can hide a miss by ignoring an error.
+//! Misses are checked when the attempt ends, regardless of how the command handled the failed read.
+//! Commands therefore need no code for this, and cannot hide a miss by ignoring an error.
 
 use aryavarth::{Misses, Waiting};
 
 use crate::error::{CommandResult, Needs};
 
-/// Whether the reads of the current request may wait.
+/// Tracks whether the current request is a non-blocking attempt, whose reads fail instead of
+/// waiting for the disk.
 #[derive(Debug)]
 pub struct Attempt {
     waiting: Waiting,
 }
 
 impl Attempt {
-    /// Outside of an attempt, reads wait.
+    /// The state outside of an attempt, in which reads may block on the disk.
     pub(super) const NONE: Attempt = Attempt { waiting: Waiting::Allowed };
 
     pub fn begin(&mut self) {
@@ -37,16 +41,18 @@ impl Attempt {
         self.waiting == Waiting::Refused
     }
 
-    /// Whether the attempt has failed, so that further work on it is wasted.
+    /// Returns whether the attempt has had a cache miss, so that any further work on it is wasted.
     #[inline]
     pub fn has_missed(&self) -> bool {
         self.is_running() && Misses::exist()
     }
 
-    /// Called before reads that must wait, and are too many to repeat after a later miss.
+    /// Ensures that the request may block on the disk. Called before reads that are too numerous to
+    /// repeat after a cache miss.
     ///
     /// # Errors
-    /// During an attempt. The request then runs again without one, on another thread if it can.
+    /// Fails during an attempt. The request is then restarted with blocking reads, on another
+    /// thread if possible.
     pub(super) fn abandon(&self) -> CommandResult {
         if self.is_running() { Err(Needs::BlockingReads.into()) } else { Ok(()) }
     }

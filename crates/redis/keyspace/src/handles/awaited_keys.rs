@@ -1,4 +1,4 @@
-//! What a command waits for, and which writes may end its wait.
+//! The keys that a blocked command waits for, and the writes that can unblock it.
 
 use std::time::Duration;
 
@@ -6,19 +6,20 @@ use aryavarth_acl::spec::{Properties, Spec};
 use aryavarth_resp::OwnedRequest;
 use aryavarth_write_path::{Awaited, Change};
 
-/// What a command waits for.
+/// The keys and conditions that a blocked command is waiting for.
 pub struct AwaitedKeys {
     pub keys: Vec<Box<[u8]>>,
-    /// The end of the wait, by the monotonic clock.
+    /// The monotonic time at which the wait times out, if any.
     pub until: Option<Duration>,
-    /// Whether the command runs again at the end of the wait, instead of replying with nothing.
+    /// Whether the command runs again when the wait times out, instead of sending an empty reply.
     pub runs_again: bool,
-    /// The request to run again, if it is not the original one.
+    /// The request to run when the client is unblocked, if it differs from the original one.
     pub request: Option<OwnedRequest>,
     pub awaited: Awaited,
 }
 
-/// What a write of the command may offer to waiting ones, if it does not remove the key.
+/// Classifies a command's writes, other than key removals, by which blocked clients they could
+/// unblock.
 #[inline]
 pub(crate) fn change_of(spec: &Spec) -> Change {
     if spec.has(Properties::ADDS_NO_STREAM_ENTRIES) { Change::Pending } else { Change::Any }

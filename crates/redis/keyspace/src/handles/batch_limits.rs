@@ -10,21 +10,22 @@ use super::context::Mode;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
-/// Maximum bytes of all records of a batch, and of all records but the last: the limits of the store,
-/// less some room for headers.
+/// Maximum total size of a batch in bytes: the store's limit minus some room for headers.
+/// `MAX_BEFORE_LAST` similarly limits all records but the last.
 const MAX_WRITTEN: u64 = MAX_BATCH_BYTES - (1 << 20);
 pub const MAX_BEFORE_LAST: u64 = MAX_SEGMENT_SIZE - (1 << 20);
-/// The same in a cluster: the longest value, and room for earlier writes.
+/// Maximum size of a batch in a cluster, in bytes: the longest allowed value plus room for earlier
+/// writes.
 const MAX_CLUSTERED: u64 = MAX_CLUSTERED_VALUE + (8 << 20);
-/// Maximum size of a record besides its key and its value, in bytes.
+/// Maximum overhead of a record in addition to its key and value, in bytes.
 pub const RECORD_OVERHEAD: u64 = 48;
-/// Maximum size of the record of an element besides its name and its value, in bytes.
+/// Maximum overhead of an element's record in addition to its name and value, in bytes.
 pub const ELEMENT_OVERHEAD: u64 = RECORD_OVERHEAD + elements::KEY_OVERHEAD as u64;
 
-/// Checks the writes of a command against the limits of a batch.
+/// Checks a command's writes against the size limits of a batch.
 ///
-/// The error of a check names the limit that is exceeded. A check may also fail because `open`
-/// refuses a key, or because the log has refused earlier writes.
+/// A failed check names the limit that was exceeded. A check can also fail because access to the
+/// key is denied, or because the log has rejected earlier writes.
 pub struct BatchLimits<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
 }
@@ -53,8 +54,8 @@ impl BatchLimits<'_, '_, '_> {
         if self.has_room(record, record, freed) { Ok(()) } else { Err(TOO_MUCH) }
     }
 
-    /// Whether `key` has a value at least this long, written before the store joined a cluster.
-    /// Such a value can still be repaired and get another deadline.
+    /// Returns whether `key` already holds a value of at least `length` bytes. An oversized value
+    /// from before the store joined a cluster can still be repaired or given a new deadline.
     #[cold]
     fn has_as_long(&mut self, key: &[u8], length: usize) -> Result<bool, CommandError> {
         if self.cx.access.data.cluster.is_none() {
@@ -63,7 +64,7 @@ impl BatchLimits<'_, '_, '_> {
         Ok(self.cx.read(key, |entry| entry.value.len())?.is_some_and(|known| known >= length))
     }
 
-    /// Checks several writes, each by itself and all together.
+    /// Checks several writes against the limits, both individually and in total.
     pub fn check_all<'k>(
         &mut self,
         pairs: impl Iterator<Item = (&'k [u8], usize)>,
@@ -80,8 +81,8 @@ impl BatchLimits<'_, '_, '_> {
         self.check_room(total, last)
     }
 
-    /// Called before a value of `length` bytes is written to `key`. Returns the number of bytes that
-    /// [`check_all`](BatchLimits::check_all) has checked and the command has yet to write.
+    /// Accounts for a write of `length` bytes to `key`. Returns how many of the bytes approved by
+    /// [`check_all`](BatchLimits::check_all) remain to be written afterwards.
     pub(crate) fn left_to_write(&mut self, key: &[u8], length: usize) -> u64 {
         let left = self.cx.access.unwritten.saturating_sub(record(key, length));
         self.cx.access.unwritten = left;
@@ -102,21 +103,21 @@ impl BatchLimits<'_, '_, '_> {
         self.check_room(total, last)
     }
 
-    /// Checks that one batch can contain this number of changes of elements. `bytes` is the length of
-    /// all their names and values.
+    /// Checks that `changes` element updates fit into one batch. `bytes` is the total length of
+    /// their names and values.
     pub fn check_elements(&mut self, changes: usize, bytes: usize) -> CommandResult {
         self.cx.work().expect_bytes(bytes)?;
         if self.has_room_for_elements(changes, bytes)? { Ok(()) } else { Err(TOO_MUCH) }
     }
 
-    /// Checks that a batch can contain an element of `length` bytes by itself.
+    /// Checks that an element of `length` bytes fits into an otherwise empty batch.
     pub(crate) fn check_element(&self, length: usize) -> CommandResult {
         let is_clustered = self.cx.access.data.cluster.is_some();
         if is_clustered && length as u64 > MAX_CLUSTERED { Err(TOO_MUCH) } else { Ok(()) }
     }
 
-    /// As [`check_elements`](BatchLimits::check_elements), for commands that can write the collection
-    /// in another way if one batch cannot contain the changes.
+    /// Like [`check_elements`](BatchLimits::check_elements), but returns `false` if the changes do
+    /// not fit, for commands that have another way to write the collection.
     pub(crate) fn has_room_for_elements(
         &mut self,
         changes: usize,
@@ -129,13 +130,15 @@ impl BatchLimits<'_, '_, '_> {
         if self.find_room(total, last)? { Ok(()) } else { Err(TOO_MUCH) }
     }
 
-    /// Whether records of `total` bytes, the last one of `last` bytes, fit into one batch. If
-    /// earlier writes take up the room, proposes these first. Only the first check of a command
-    /// does so, as the command may have written something before the next one.
+    /// Returns whether records totalling `total` bytes, the last of which has `last` bytes, fit
+    /// into one batch.
+    ///
+    /// If earlier writes occupy the space, they are proposed first. Only a command's first check
+    /// does this, because the command may have started writing by the next one.
     ///
     /// # Errors
-    /// If the log refuses earlier writes that the command has seen. What the command would write is
-    /// based on them.
+    /// Fails if the log rejects earlier writes that the command has read, because its own writes
+    /// would be based on them.
     fn find_room(&mut self, total: u64, last: u64) -> Result<bool, CommandError> {
         if total == 0 {
             return Ok(true);
@@ -154,25 +157,27 @@ impl BatchLimits<'_, '_, '_> {
         }
     }
 
-    /// Proposes earlier writes if a transaction or a script of this size may not fit into the same
-    /// batch. It must not have read anything yet: the log may refuse these writes.
+    /// Proposes earlier writes if a transaction or script of `bytes` might not fit into the same
+    /// batch. Must be called before anything is read, because the log may reject those writes.
     pub fn make_room_for(&mut self, bytes: usize) {
         let (records, gathered) = self.cx.queue().gathered();
         if gathered + records as u64 * RECORD_OVERHEAD + bytes as u64 > MAX_BEFORE_LAST / 2 {
-            // The replies to these writes report a failure.
+            // A failure can be ignored here, because it is reported to the clients that made the
+            // earlier writes.
             let _ = self.make_room();
         }
     }
 
-    /// Proposes the open batch. The command must not have written anything that is visible.
+    /// Proposes the open batch to make room. The command must not have made any visible writes yet.
     pub fn make_room(&mut self) -> Result<(), BatchError> {
         self.cx.access.note_proposed();
         self.cx.access.editor.forget();
         self.cx.access.proposing(self.cx.call.queue_id, |state| state.make_room())
     }
 
-    /// Whether records of `total` bytes, the last one of `last` bytes, fit into the open batch,
-    /// which loses `freed` bytes. In a transaction, any record may be followed by another.
+    /// Returns whether records totalling `total` bytes fit into the open batch once `freed` bytes
+    /// are dropped from it. The final record, of `last` bytes, may be larger than the others,
+    /// except in a transaction, where more may follow.
     #[inline(always)]
     pub fn has_room(&mut self, total: u64, last: u64, freed: u64) -> bool {
         let (records, bytes) = self.cx.queue().gathered();
@@ -181,7 +186,7 @@ impl BatchLimits<'_, '_, '_> {
             Mode::Single => all - last,
             Mode::Transaction => all,
         };
-        // Only values from before the store joined a cluster are so long.
+        // Only values written before the store joined a cluster can be this long.
         let is_old = last > MAX_CLUSTERED_VALUE + (1 << 20);
         match self.cx.access.data.cluster {
             Some(_) => all <= MAX_CLUSTERED || (is_old && before_last <= MAX_CLUSTERED),
@@ -195,12 +200,12 @@ pub const TOO_MUCH: CommandError = CommandError::limit(
      writes 127 MiB at most, in a cluster 64 MiB",
 );
 
-/// Maximum size of a record, in bytes.
+/// Returns an upper bound on the size of a record, in bytes.
 fn record(key: &[u8], length: usize) -> u64 {
     (key.len() + length) as u64 + RECORD_OVERHEAD
 }
 
-/// The error for a key or a value of invalid length.
+/// Builds the error for a key or value that exceeds its length limit.
 #[cold]
 fn refused_length(
     key: usize,

@@ -1,5 +1,9 @@
-//! Describes each change as commands of Redis 7.0, for replicas and the
+//! Describes each write as Redis 7.0 commands, for replicas and the
 //! [change stream](crate::changes).
+//!
+//! Replicas understand commands rather than records, and resending a whole list for every push
+//! would be wasteful. A handle therefore wraps its writes in a change that carries equivalent
+//! commands:
 //!
 //! ```text
 //!  Change::partial(cx, key, |it| it.push(end, items))     the commands; nothing while both are off
@@ -8,17 +12,17 @@
 //!  any other write ─▶ its whole value: SET, RESTORE or DEL
 //! ```
 //!
-//! The commands are deterministic: they name the members that were chosen, and deadlines as moments. Every
-//! write of a command passes `note_record` or `note_elements`, beside its keyspace events. So a new command
-//! reaches replicas without a description, which only makes it shorter.
+//! The commands are deterministic: they name any randomly chosen members, and give deadlines as
+//! absolute timestamps. Only idempotent stream producers need commands from Redis 8.6.
 //!
-//! Only idempotent producers of streams need commands of Redis 8.6.
+//! Every write passes through `note_record` or `note_elements`, which fall back to sending the
+//! whole value. A new command is therefore replicated correctly without a description, which is
+//! only an optimization. The whole value is also sent for a small hash that is renamed, moved or
+//! copied, for a new stream without entries, and for a stream whose counters `XSETID` cannot
+//! express.
 //!
-//! Whole values also stand for a small hash that is renamed, moved or copied, for a new stream without entries,
-//! and for a stream whose counters `XSETID` cannot express.
-//!
-//! A key that has expired here may still exist on a replica. So a partial change that creates a key begins with
-//! `DEL`. One that removes its key is only `DEL`.
+//! A key that has expired here may still exist on a replica, so a partial change that creates a key
+//! begins with `DEL`. A change that removes its key is sent as just `DEL`.
 
 mod commands;
 mod stream;
@@ -38,32 +42,34 @@ use crate::Context;
 use crate::changes::records;
 use crate::error::CommandError;
 
-/// What the commands of a change need of a replica's data.
+/// How the commands that describe a change depend on a replica's existing data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reach {
-    /// They change a part of one key's value.
+    /// The commands modify part of one key's value.
     Part,
-    /// They replace one key's value.
+    /// The commands replace one key's entire value.
     Whole,
-    /// They move or copy a value to another key.
+    /// The commands move or copy a value to another key.
     Keys,
 }
 
-/// The commands for the next writes. Without commands, the writes are described by their whole values.
+/// The Redis commands that describe the writes about to be made. If there are none, the writes are
+/// replicated as whole values.
 #[must_use]
 pub struct Change(Result<Option<(Reach, Commands)>, CommandError>);
 
-/// The change that a command is writing.
+/// The state of a described change while its writes are being staged.
 #[derive(Debug)]
 pub struct OpenChange {
     reach: Reach,
-    /// Number of notes of the open batch before the first write.
+    /// Number of notes in the open batch before this change's first write, or `None` if it has not
+    /// written yet.
     first_note: Option<usize>,
-    /// Whether `DEL` has replaced the commands.
+    /// Whether the change removed its key, so that `DEL` is sent instead of its commands.
     is_removal: bool,
 }
 
-/// Whether changes are described.
+/// Returns whether writes must be described as commands, for replicas or the change stream.
 #[inline]
 pub(super) fn are_wanted(cx: &Context<'_, '_>) -> bool {
     cx.data().write_queues.observed().wants_descriptions() && !cx.access.database.is_staged()
@@ -72,7 +78,7 @@ pub(super) fn are_wanted(cx: &Context<'_, '_>) -> bool {
 impl Change {
     pub(super) const UNDESCRIBED: Change = Change(Ok(None));
 
-    /// A change of a part of the value at `key`.
+    /// Describes a change to part of the value at `key`.
     #[inline]
     pub(super) fn partial(
         cx: &mut Context<'_, '_>,
@@ -82,30 +88,30 @@ impl Change {
         Change::of(cx, Reach::Part, key, describe)
     }
 
-    /// `key` gets a value, which is stored by elements.
+    /// Describes replacing the value at `key` with one that is stored as separate elements.
     #[inline]
     pub(super) fn whole(cx: &mut Context<'_, '_>, key: &[u8], packed: Effect<'_>) -> Change {
         Change::of(cx, Reach::Whole, key, |it| it.replace(packed))
     }
 
-    /// `value` moves from one key to another.
+    /// Describes renaming the key `from`, which holds `value`, to `to`.
     pub fn rename(cx: &mut Context<'_, '_>, from: &[u8], to: &[u8], value: &Value) -> Change {
         Change::of_keys(cx, from, value, |it| it.rename(to))
     }
 
-    /// `value` moves to the same key of another database.
+    /// Describes moving `key`, which holds `value`, to another database.
     pub fn move_to(cx: &mut Context<'_, '_>, key: &[u8], to: Database, value: &Value) -> Change {
         Change::of_keys(cx, key, value, |it| it.move_to(to))
     }
 
-    /// `value` is copied to a key of any database.
+    /// Describes copying `value` from the key `from` to a key in any database.
     pub fn copy(
         cx: &mut Context<'_, '_>,
         from: &[u8],
         to: (Database, &[u8]),
         value: &Value,
     ) -> Change {
-        // Redis refuses `COPY` for most module types.
+        // Redis rejects `COPY` for most module types, so send the whole value instead.
         if is_module(value.tag) {
             return Change::UNDESCRIBED;
         }
@@ -118,7 +124,8 @@ impl Change {
         value: &Value,
         describe: impl FnOnce(&mut Description<'_>),
     ) -> Change {
-        // On a replica, a small hash may have expired fields, whose `HDEL` would name the old key.
+        // Send a small hash whole. The replica's copy may still contain expired fields, and their
+        // `HDEL` would name the old key.
         match value.tag == ValueType::Hash.tag() {
             true => Change::UNDESCRIBED,
             false => Change::of(cx, Reach::Keys, from, describe),
@@ -132,19 +139,20 @@ impl Change {
         key: &[u8],
         describe: impl FnOnce(&mut Description<'_>),
     ) -> Change {
-        // A change within another one is a part of it.
+        // A nested change is already covered by the description of the enclosing one.
         if !are_wanted(cx) || cx.access.change.is_some() {
             return Change::UNDESCRIBED;
         }
         match Description::of(cx, key, describe) {
-            // The command must complete.
+            // A command that has already written must not fail, so fall back to sending the whole
+            // value.
             Err(_) if cx.access.has_written => Change::UNDESCRIBED,
             described => Change(described.map(|it| it.map(|commands| (reach, commands)))),
         }
     }
 
-    /// Runs `work`. If it writes, the commands stand for all its writes. Fails without running it
-    /// if the commands did not fit into the memory of clients.
+    /// Runs `work`, and records this change's commands as the description of all its writes. Fails
+    /// without running it if the commands exceeded the client memory budget.
     #[inline]
     pub fn write<'c, 's, R>(
         self,
@@ -164,7 +172,8 @@ impl Change {
     }
 }
 
-/// Ends the open change. It has no commands if it has failed.
+/// Finishes the open change and attaches its description to the batch. `commands` is `None` if the
+/// change failed.
 fn end(cx: &mut Context<'_, '_>, commands: Option<Commands>) {
     let Some(OpenChange { first_note: Some(first), is_removal, .. }) = cx.access.change.take()
     else {
@@ -175,13 +184,14 @@ fn end(cx: &mut Context<'_, '_>, commands: Option<Commands>) {
     match commands {
         Some(_) if is_removal => {}
         Some(commands) => state.describe(keyspace, Some(commands)),
-        // Its writes were not taken back.
+        // The change failed but its writes were not rolled back, so mark them as undescribed.
         None if state.notes().len() > first => state.describe(keyspace, None),
         None => {}
     }
 }
 
-/// Notes that the open change writes. `None` if there is none.
+/// Records that the open change has started writing, and returns its extent. Returns `None` if no
+/// change is open.
 fn begin_write(cx: &mut Context<'_, '_>) -> Option<Reach> {
     let notes = cx.queue().notes().len();
     let change = cx.access.change.as_mut()?;
@@ -189,7 +199,8 @@ fn begin_write(cx: &mut Context<'_, '_>) -> Option<Reach> {
     Some(change.reach)
 }
 
-/// Called before the record of `key` is added to the open batch, if changes are [wanted](are_wanted).
+/// Describes a write to `key` unless the open change covers it. Called before the record is staged,
+/// if descriptions are [wanted](are_wanted).
 pub(super) fn note_record(cx: &mut Context<'_, '_>, key: &[u8], effect: Effect<'_>) {
     let removal = || Some(Commands::of(&cmd("DEL").arg(key)));
     let commands = match (begin_write(cx), effect) {
@@ -209,7 +220,8 @@ pub(super) fn note_record(cx: &mut Context<'_, '_>, key: &[u8], effect: Effect<'
     cx.queue().describe(keyspace, commands);
 }
 
-/// Called after elements of the large collection at `key` have changed, if changes are [wanted](are_wanted).
+/// Describes an update to the large collection at `key` unless the open change covers it. Called
+/// after its elements have changed, if descriptions are [wanted](are_wanted).
 pub(super) fn note_elements(cx: &mut Context<'_, '_>, key: &[u8]) {
     if begin_write(cx).is_none() {
         let root = cx.find(key, Value::of).ok().flatten();
@@ -220,7 +232,7 @@ pub(super) fn note_elements(cx: &mut Context<'_, '_>, key: &[u8]) {
     cx.queue().cover_elements();
 }
 
-/// The command for a whole value. `None` if the value cannot be read.
+/// Returns the commands that recreate a whole value, or `None` if the value cannot be read.
 fn whole(cx: &mut Context<'_, '_>, key: &[u8], effect: Effect<'_>) -> Option<Commands> {
     match effect {
         Effect::Set { value, tag, expires_at } if is_root(tag) => {
@@ -234,7 +246,7 @@ fn whole(cx: &mut Context<'_, '_>, key: &[u8], effect: Effect<'_>) -> Option<Com
     }
 }
 
-/// As [`whole`], for the large collection with this root.
+/// Like [`whole`], but assembles the value from the large collection that `root` points to.
 fn gathered(cx: &mut Context<'_, '_>, key: &[u8], root: &Value) -> Option<Commands> {
     if let Some(commands) = sparse(cx, key, root) {
         let described = Description::of(cx, key, |it| {
@@ -249,7 +261,8 @@ fn gathered(cx: &mut Context<'_, '_>, key: &[u8], root: &Value) -> Option<Comman
     Description::of(cx, key, |it| it.replace(packed.effect())).ok()?
 }
 
-/// The commands that load the stored chunks of a module type, if they are shorter than its whole value.
+/// Returns commands that load only the stored chunks of a module value, if they are shorter than
+/// the whole value.
 fn sparse(cx: &mut Context<'_, '_>, key: &[u8], root: &Value) -> Option<Vec<Command>> {
     if !is_module(root.tag) {
         return None;

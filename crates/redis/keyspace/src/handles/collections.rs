@@ -1,12 +1,12 @@
-//! Reads and writes values of a certain type.
+//! Reads and writes whole collections, which are stored in one of two forms:
 //!
 //! ```text
 //!  small collection   one record, whose tag is the number of the type
 //!  large collection   a root, and blocks of elements: see `elements`
 //! ```
 //!
-//! Most functions here read or write a whole collection, small or large. Commands that need only a few
-//! elements use `selection` or `elements`.
+//! Most functions here handle both forms. Commands that need only a few elements use `selection` or
+//! `elements` instead.
 
 use aryavarth::{Effect, EntryRef, UnixMillis};
 use aryavarth_types::elements::{CollectionId, LONGEST_REWRITTEN, Part, Put};
@@ -41,7 +41,7 @@ impl From<Unreadable> for CommandError {
     }
 }
 
-/// A collection in the store.
+/// The result of looking up a collection: missing, stored in one record, or split into elements.
 #[derive(Debug)]
 pub enum Found<R> {
     Missing,
@@ -49,26 +49,27 @@ pub enum Found<R> {
     Large(Root),
 }
 
-/// The content of a record.
+/// Classifies a key's record as a small collection, the root of a large one, or a value of another
+/// type.
 enum Content<R> {
     Small(R),
-    /// `None` if it is malformed.
+    /// The root of a large collection, or `None` if the root is malformed.
     Root(Option<Root>),
     OtherType,
 }
 
-/// Finds and writes whole values, whether they are one record or many.
+/// Reads and writes whole values, whether they are stored in one record or many.
 ///
-/// Reads fail as [`Context::read`] does, and with `WRONGTYPE` if they expect another type. Writes fail
-/// if they exceed the [limits](super::batch_limits::BatchLimits) of a batch.
+/// Reads fail like [`Context::read`], and with `WRONGTYPE` if the key holds an unexpected type.
+/// Writes fail if they exceed the [limits](super::batch_limits::BatchLimits) of a batch.
 pub(crate) struct Collections<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
 }
 
 impl Collections<'_, '_, '_> {
-    /// Calls `take` with the record of `key` if that is a small collection. If it is the root of a
-    /// large one, locks the collection and returns the root. `take` may be called twice; the last
-    /// result counts.
+    /// Looks up the collection at `key`. A small collection's record is passed to `take`, while a
+    /// large collection is locked and its root is returned. If `take` is called twice, its last
+    /// result is used.
     #[inline]
     pub(in crate::handles) fn find_collection<R>(
         &mut self,
@@ -79,7 +80,7 @@ impl Collections<'_, '_, '_> {
         self.find_any_of(key, [value_type], take)
     }
 
-    /// As [`find_collection`](Collections::find_collection), for a collection of any of these types.
+    /// Like [`find_collection`](Collections::find_collection), but accepts any of the given types.
     #[inline]
     pub(in crate::handles) fn find_any_of<const N: usize, R>(
         &mut self,
@@ -114,7 +115,7 @@ impl Collections<'_, '_, '_> {
         }
     }
 
-    /// As [`find_collection`](Collections::find_collection), and decodes a small collection.
+    /// Like [`find_collection`](Collections::find_collection), but also decodes a small collection.
     pub(in crate::handles) fn find_decoded<C: Collection>(
         &mut self,
         key: &[u8],
@@ -136,8 +137,8 @@ impl Collections<'_, '_, '_> {
         })
     }
 
-    /// The number of elements of the collection at `key`; 0 if there is none. `count` counts those of a
-    /// small collection.
+    /// Returns the number of elements in the collection at `key`, or 0 if it does not exist.
+    /// `count` computes the length of a small collection from its record.
     pub(in crate::handles) fn length<C: Collection>(
         &mut self,
         key: &[u8],
@@ -150,8 +151,8 @@ impl Collections<'_, '_, '_> {
         }
     }
 
-    /// A copy of the value of `key`, which has any type. A large collection is packed into one
-    /// value.
+    /// Returns a copy of the value at `key`, whatever its type. A large collection is packed into a
+    /// single value.
     pub(in crate::handles) fn whole_value(
         &mut self,
         key: &[u8],
@@ -162,8 +163,8 @@ impl Collections<'_, '_, '_> {
         }
     }
 
-    /// Locks the large collection with this root, which was just read at `key`. If the root is outdated,
-    /// reads `key` again, which may have a value of another kind now.
+    /// Locks the large collection whose `root` was just read from `key`. If the root may be stale,
+    /// reads the key again, which can yield a different kind of value.
     pub(in crate::handles) fn lock_root(
         &mut self,
         key: &[u8],
@@ -175,8 +176,8 @@ impl Collections<'_, '_, '_> {
         }
     }
 
-    /// Packs the large collection with this root into one value. `root` was just read at `key`; if it is
-    /// outdated, this reads `key` again.
+    /// Packs the large collection whose `root` was just read from `key` into a single value. Reads
+    /// the key again if the root may be stale.
     pub(in crate::handles) fn whole_value_of(
         &mut self,
         key: &[u8],
@@ -189,12 +190,14 @@ impl Collections<'_, '_, '_> {
         self.packed(&root).map(Some)
     }
 
-    /// Packs the value with this root, which is locked, for a payload of `DUMP`.
+    /// Packs a large value into its single-record form, for a `DUMP` payload. The collection must
+    /// be locked.
     pub(in crate::handles) fn packed(&mut self, value: &Value) -> Result<Value, CommandError> {
         let root = Root::of(value).ok_or(MALFORMED)?;
         let ValueType::Module(_) = root.value_type else { return self.packed_by_root(root) };
         let header = Header::of_root(&value.bytes).ok_or(MALFORMED)?;
-        // Most chunks may be missing. The copies are the packed value, the unpacked one and the payload.
+        // Budget for the full length, even if few chunks are stored. There will be three copies:
+        // the packed value, the unpacked value and the payload.
         self.cx.work().expect_bytes(header.body_length)?;
         if !self.cx.access.memory.reserve(3 * header.body_length) {
             return Err(NO_MEMORY);
@@ -226,7 +229,8 @@ impl Collections<'_, '_, '_> {
         Ok(Value { bytes, tag: value_type.tag(), expires_at })
     }
 
-    /// As [`read`](Context::read), but `take` gets a large collection as one packed value.
+    /// Like [`read`](Context::read), but passes a large collection to `take` as a single packed
+    /// value.
     pub(crate) fn read_whole<R>(
         &mut self,
         key: &[u8],
@@ -246,8 +250,8 @@ impl Collections<'_, '_, '_> {
         }
     }
 
-    /// Writes a whole collection, and publishes `event`. An empty one removes the key, which
-    /// publishes `del`, too.
+    /// Writes a whole collection and publishes `event`. If the collection is empty, the key is
+    /// removed and `del` is published as well.
     pub(in crate::handles) fn store<C: Collection>(
         &mut self,
         key: &[u8],
@@ -262,8 +266,8 @@ impl Collections<'_, '_, '_> {
         Ok(())
     }
 
-    /// Replaces the value of `key`, which may have any type, by a collection that never expires. An
-    /// empty one removes the key, which publishes only `del`.
+    /// Overwrites `key`, whatever its type, with a collection that does not expire. If the
+    /// collection is empty, the key is removed and only `del` is published.
     pub(in crate::handles) fn replace<C: Collection>(
         &mut self,
         key: &[u8],
@@ -279,7 +283,7 @@ impl Collections<'_, '_, '_> {
         Ok(())
     }
 
-    /// As [`store`](Collections::store), but an empty collection remains.
+    /// Like [`store`](Collections::store), but keeps the key even if the collection is empty.
     pub(in crate::handles) fn store_even_empty<C: Collection>(
         &mut self,
         key: &[u8],
@@ -310,9 +314,9 @@ impl Collections<'_, '_, '_> {
         }
     }
 
-    /// Called after a command has changed elements of the collection at `key`. Removes the key if
-    /// the collection is empty now. Publishes `event`. Fails if the collection cannot be read; the changes
-    /// remain in the batch then.
+    /// Finishes an update to the elements of the collection at `key`: publishes `event`, and
+    /// removes the key if no elements remain. If the collection cannot be read, this fails and
+    /// leaves the changes in the batch.
     pub(in crate::handles) fn changed<C: Collection>(
         &mut self,
         key: &[u8],

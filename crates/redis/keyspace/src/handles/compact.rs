@@ -1,5 +1,6 @@
-//! Large collections that Redis would store in one piece: reads them in its order, and follows their
-//! encoding, see [`Compact`].
+//! Supports collections that are split into elements here, but for which Redis would use a compact
+//! encoding. This module reads them in Redis's order and keeps track of their encoding. See
+//! [`Compact`].
 
 use aryavarth::EntryRef;
 use aryavarth_types::blocks::Arrival;
@@ -14,16 +15,16 @@ use super::elements::{Elements, Root};
 use crate::blocks::Stretch;
 use crate::error::CommandError;
 
-/// The longest text of a number is less than so many times its length in a listpack.
+/// Upper bound on the ratio between a number's length as text and its length in a listpack.
 const MAX_SAVING: usize = 3;
 
-/// Copies of the elements of a stretch.
+/// Copies the buffered elements, together with their insertion order.
 pub(super) fn copies(stretch: &Stretch) -> Vec<(Element, Arrival)> {
     stretch.iter().map(|it| (it.to_element(), it.arrival())).collect()
 }
 
 impl Collections<'_, '_, '_> {
-    /// A whole large collection.
+    /// Loads all elements of a large collection into memory.
     pub(super) fn gather<C: Collection>(&mut self, root: Root) -> Result<C, CommandError> {
         let mut elements = Elements::of::<C>(self.cx, root.id);
         let Some(compact) = root.compact else { return elements.gather() };
@@ -31,7 +32,8 @@ impl Collections<'_, '_, '_> {
         Ok(value.ok_or(MALFORMED)?.into_compact(compact.encoding))
     }
 
-    /// Calls `take` with the names and the values of a compact hash or set, without expired ones.
+    /// Calls `take` with the unexpired names and values of a compact hash or set, in the order that
+    /// Redis would return them.
     pub(super) fn in_order<C: Named, R>(
         &mut self,
         root: Root,
@@ -44,7 +46,8 @@ impl Collections<'_, '_, '_> {
         let mut key = Vec::new();
         for (number, copied) in (0_u32..).zip(stretch.iter()) {
             if copied.arrival() != Arrival::NONE {
-                // Numbers sort faster than tuples.
+                // Pack the insertion order and the index into one integer, which sorts faster than
+                // a tuple.
                 arrived.push(u32::from(copied.arrival().0) << 16 | number);
                 continue;
             }
@@ -70,8 +73,8 @@ impl Collections<'_, '_, '_> {
         Ok(take(&all))
     }
 
-    /// As `Context::read`, but `take` gets a packed value instead of a root if Redis may store the
-    /// collection in one piece.
+    /// Like `Context::read`, but passes `take` the packed value instead of the root if Redis might
+    /// use a compact encoding for it.
     pub(super) fn read_compact<R>(
         &mut self,
         key: &[u8],
@@ -107,7 +110,8 @@ impl Collections<'_, '_, '_> {
         Ok(bytes <= MAX_SAVING * MAX_LISTPACK)
     }
 
-    /// What the root records after a difference, whose new elements get their arrivals here.
+    /// Returns the compact encoding state that the root must record after `difference` is applied,
+    /// and assigns an insertion order to the new elements.
     pub(super) fn compact_after<C: Named>(
         &mut self,
         root: Root,
@@ -120,7 +124,8 @@ impl Collections<'_, '_, '_> {
         if let Some(Compact { encoding, .. }) = compact.filter(|_| growth > 0) {
             let mut elements = Elements::of::<C>(self.cx, root.id);
             let most = Compact::capacity(C::TYPE, encoding) as i64;
-            // Expired fields wait for the sweep, and must not make a compact hash arbitrarily long.
+            // Expired fields stay in the store until they are swept, and must not let a compact
+            // hash grow without bound.
             if elements.len()? as i64 + growth > most || elements.stored_len()? as i64 > 4 * most {
                 compact = None;
             }

@@ -1,4 +1,4 @@
-//! Turns a panic in a command into an error, and takes back what the command has written.
+//! Turns a panic in a command into an error, and rolls back the command's writes.
 
 use aryavarth_base::containment::{Panicked, contain};
 
@@ -7,13 +7,15 @@ use crate::Context;
 use crate::error::CommandResult;
 
 impl Context<'_, '_> {
-    /// Runs the function of a command.
+    /// Runs a command handler, catching any panic.
     ///
     /// # Errors
-    /// Those of `handler`, or if it has panicked. The caller must then undo its script or transaction.
+    /// Returns the handler's error, or an error if it panicked. After a panic, the caller must roll
+    /// back the enclosing script or transaction.
     #[inline(always)]
     pub fn contained(&mut self, handler: impl FnOnce(&mut Self) -> CommandResult) -> CommandResult {
-        // These change the store and the cluster directly.
+        // Commands that operate on all keys modify the store and the cluster directly, so their
+        // panics cannot be contained.
         if self.spec.is_about_all_keys {
             return handler(self);
         }
@@ -21,13 +23,15 @@ impl Context<'_, '_> {
             .unwrap_or_else(|Panicked| self.recover(Panicked.into()))
     }
 
-    /// Discards all that a command may have left half done. The error undoes its script or transaction.
+    /// Discards a failed command's partial work, and returns an error that rolls back the enclosing
+    /// script or transaction.
     #[cold]
     pub(super) fn recover(&mut self, error: crate::error::CommandError) -> CommandResult {
         if self.mode == Mode::Single {
             self.access.undo_writes();
         }
-        // The open batch may be empty now, and then it never completes.
+        // The reply must not wait for the open batch, which may now be empty and would then never
+        // complete.
         (self.call.depends, self.call.deferred) = (None, None);
         (self.access.change, self.access.refused_write) = (None, None);
         self.access.is_torn = false;

@@ -1,13 +1,14 @@
-//! The API for commands: opens keys, and starts long work. `read` and [`write`](super::write) have
-//! its other parts.
+//! The API through which commands open keys and start long-running work. The rest of it is in
+//! `read` and [`write`](super::write).
 //!
 //! ```text
 //!  read:   uncommitted effects, if the command must see them ─▶ the store
 //!  write:  into the open batch of the write queue
 //! ```
 //!
-//! A command must see uncommitted effects if it writes, if it is part of a transaction, or if its
-//! connection has a reply that waits for a batch. Its reply then waits for these effects, too.
+//! A command must see uncommitted writes if it writes, if it is part of a transaction, or if an
+//! earlier reply on its connection is still waiting for a batch. Its own reply is then held until
+//! the writes that it saw have committed.
 
 use std::time::Duration;
 
@@ -42,14 +43,14 @@ use crate::handles::access::{DataAccess, Source};
 use crate::scope::{NEEDS_ALL_SHARDS, ReadFrom, Scope, key_with_slot_of};
 use crate::{Caller, Data};
 
-/// Minimum size of a value that another thread processes, in bytes.
+/// Minimum size in bytes at which a value is processed off the worker thread.
 pub(crate) const LARGE: usize = 4 << 20;
 
 /// A copy of a value of any type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Value {
     pub bytes: Vec<u8>,
-    /// The number of its type.
+    /// The tag that identifies the value's type.
     pub tag: ValueTag,
     pub expires_at: Option<UnixMillis>,
 }
@@ -59,7 +60,7 @@ impl Value {
         Value { bytes: entry.value.to_vec(), tag: entry.tag, expires_at: entry.expires_at }
     }
 
-    /// The value as the entry of a key.
+    /// Borrows this value as a store entry for `key`.
     pub fn entry<'a>(&'a self, keyspace: KeyspaceNumber, key: &'a [u8]) -> EntryRef<'a> {
         let Value { bytes, tag, expires_at } = self;
         let tag = *tag;
@@ -76,7 +77,7 @@ impl Value {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     Single,
-    /// Between `MULTI` and `EXEC`. The command must not wait.
+    /// The command runs inside a transaction, so it must not block.
     Transaction,
 }
 
@@ -84,7 +85,7 @@ pub enum Mode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Visibility {
     Committed,
-    /// Also uncommitted writes of earlier commands.
+    /// The command also sees the uncommitted writes of earlier commands.
     Uncommitted,
 }
 
@@ -92,15 +93,15 @@ pub enum Visibility {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FoundRoot {
     Current,
-    /// It must be read again.
+    /// The root may have changed and must be read again.
     Outdated,
 }
 
-/// The function of a command: writes its reply, or returns why it cannot. The arguments begin with the
-/// name, and there are as many as the arity asks for.
+/// A command handler, which either writes its reply or returns an error. The arguments start with
+/// the command name and have already been checked against its arity.
 pub type Handler = fn(&mut Context<'_, '_>, Args<'_>, &mut Reply<'_>) -> CommandResult;
 
-/// Long work for another thread. It writes the reply.
+/// Long-running work that runs on another thread and writes the command's reply.
 pub type Job = Box<dyn FnOnce(&Data, &mut Reply<'_>) -> CommandResult + Send>;
 
 /// The work that a command leaves unfinished when its handler returns. Its connection waits for it.
@@ -113,7 +114,7 @@ pub enum Deferred<J = Job> {
     Task,
     /// The reply is written, but the connection stays blocked until this monotonic time.
     Until(Duration),
-    /// The command runs again after a write to one of its keys.
+    /// The command is blocked, and runs again after a write to one of its keys.
     Keys(Box<AwaitedKeys>),
 }
 
@@ -130,12 +131,12 @@ impl<J> Deferred<J> {
     }
 }
 
-/// The state of one call of a command. The server reads it afterwards.
+/// The state of one command invocation, which the server inspects after the handler returns.
 pub struct CallState {
     pub visibility: Visibility,
-    /// The queue of its keys.
+    /// The write queue that the command's keys belong to.
     pub queue_id: QueueId,
-    /// Number of operations in the open batch before those of its transaction.
+    /// Number of operations that were in the open batch before the command's transaction began.
     pub first_own: usize,
     /// The batch that must be committed before the reply is sent.
     pub depends: Option<BatchId>,
@@ -148,16 +149,16 @@ impl CallState {
         CallState { visibility, queue_id, first_own: usize::MAX, depends: None, deferred: None }
     }
 
-    /// Makes the reply wait for a batch of its queue.
+    /// Holds the reply until `batch`, which must belong to the command's queue, has committed.
     #[inline]
     pub fn depend_on(&mut self, batch: BatchId) {
         self.depends = Some(self.depends.map_or(batch, |other| other.later(batch)));
     }
 }
 
-/// One call of a command, and its way to the data. The store and the write queues are private.
+/// One command invocation and its access to the data. The store and the write queues stay private.
 ///
-/// A function that reads a key fails if the record is unreadable, or the caller lacks permission.
+/// Any method that reads a key fails if the record is unreadable or the caller lacks permission.
 pub struct Context<'c, 's> {
     pub(crate) access: &'c mut DataAccess<'s>,
     pub(crate) call: &'c mut CallState,
@@ -166,7 +167,7 @@ pub struct Context<'c, 's> {
     pub mode: Mode,
 }
 
-/// The doors to the data: one for each type.
+/// Constructors for the handle of each data type.
 impl<'c, 's> Context<'c, 's> {
     pub fn string<'h>(&'h mut self, key: &'h [u8]) -> StringAt<'h, 'c, 's> {
         StringAt { cx: self, key }
@@ -180,7 +181,7 @@ impl<'c, 's> Context<'c, 's> {
         HashAt { cx: self, key }
     }
 
-    /// The set at a key. To write a string, see [`StringAt::set`].
+    /// Returns a handle to the set at `key`. To write a string, see [`StringAt::set`].
     pub fn set<'h>(&'h mut self, key: &'h [u8]) -> SetAt<'h, 'c, 's> {
         SetAt { cx: self, key }
     }
@@ -197,7 +198,8 @@ impl<'c, 's> Context<'c, 's> {
         StreamAt { cx: self, key }
     }
 
-    /// The state of a value of a module type, if the key exists, and the handle that changes the value.
+    /// Opens a value of a module type. Returns its state, or `None` if the key does not exist, and
+    /// a handle for modifying it.
     pub fn value<'h, T: DataType>(
         &'h mut self,
         key: &'h [u8],
@@ -239,10 +241,10 @@ impl<'c, 's> Context<'c, 's> {
         Context { access, call, caller, spec, mode }
     }
 
-    /// Called before the function of the command.
+    /// Resets the per-command state before the handler runs.
     ///
     /// # Errors
-    /// If the copies of a long request exceed the memory of clients.
+    /// Fails if the copies of a long request would exceed the client memory budget.
     #[inline]
     pub fn begin(&mut self, args: Args<'_>) -> CommandResult {
         self.access.refused_write = None;
@@ -254,7 +256,8 @@ impl<'c, 's> Context<'c, 's> {
         }
     }
 
-    /// Called with the result of the function. Returns an error, too, if a write was refused and left out.
+    /// Returns the handler's `result`, or an error if one of the command's writes was rejected and
+    /// skipped.
     #[inline]
     pub fn finish(&mut self, result: CommandResult) -> CommandResult {
         match self.access.refused_write.take() {
@@ -278,21 +281,21 @@ impl<'c, 's> Context<'c, 's> {
         self.data().is_sharded()
     }
 
-    /// This node, if it belongs to a replicated server.
+    /// Returns this node's ID if it is part of a replicated, unsharded server.
     pub fn replicated_node(&self) -> Option<NodeId> {
         self.data().replicated_node()
     }
 
-    /// The keys that a command about all keys covers.
+    /// Returns the set of keys that a keyspace-wide command, such as `SCAN`, covers on this node.
     ///
     /// # Errors
-    /// In a transaction or a script of a client that expects the keys of all shards.
+    /// Fails inside a transaction or script if the client expects to see the keys of all shards.
     pub fn scope(&self) -> Result<Scope, CommandError> {
         self.scope_of_pattern(b"*")
     }
 
-    /// As [`scope`](Context::scope), for the keys that match a pattern. A script may list those of its
-    /// own shard, such as `{queue}:*`.
+    /// Like [`scope`](Context::scope), but for the keys that match `pattern`. A script may list
+    /// keys if the pattern is confined to its own shard, such as `{queue}:*`.
     pub fn scope_of_pattern(&self, pattern: &[u8]) -> Result<Scope, CommandError> {
         let flags = self.caller.flags;
         let scope =
@@ -321,12 +324,12 @@ impl<'c, 's> Context<'c, 's> {
         Ok(scope)
     }
 
-    /// What the eviction policy records of the uses of keys.
+    /// Returns the kind of key access statistics that the eviction policy tracks.
     pub fn kept_uses(&self) -> Kept {
         self.data().eviction.uses.kept()
     }
 
-    /// The database that the command uses.
+    /// Returns the command's selected database.
     pub fn database(&self) -> Database {
         self.access.database
     }
@@ -335,13 +338,13 @@ impl<'c, 's> Context<'c, 's> {
         self.data().databases.find(number)
     }
 
-    /// The keyspace of the database that the command uses.
+    /// Returns the keyspace of the command's selected database.
     #[inline]
     pub(crate) fn keyspace(&self) -> &'s Keyspace {
         self.access.keyspace
     }
 
-    /// Runs `work`, a part of the command, in another database.
+    /// Runs `work` with `database` selected, and then restores the previous selection.
     pub fn in_database<R>(&mut self, database: Database, work: impl FnOnce(&mut Self) -> R) -> R {
         let before = self.access.database;
         self.access.select(database);
@@ -350,40 +353,41 @@ impl<'c, 's> Context<'c, 's> {
         done
     }
 
-    /// The time by which keys expire. It is the same throughout a command or a transaction.
+    /// Returns the timestamp used for expiration checks, which is fixed throughout a command or
+    /// transaction.
     pub fn now(&self) -> UnixMillis {
         self.access.now()
     }
 
-    /// The time from which lifetimes are counted.
+    /// Returns the timestamp from which relative expiration times are measured.
     pub fn beginning(&self) -> Now {
         let time = i64::try_from(self.access.reader.beginning().0).unwrap_or(i64::MAX);
         Now { time, deviation: self.data().store.clock().time_of_day_deviation() }
     }
 
-    /// Locks the queue of its keys until the end of the turn, or until the command locks another
-    /// one.
+    /// Locks the command's write queue. The lock is held until the connection's turn on the worker
+    /// ends, or the command locks another queue.
     #[inline]
     pub(crate) fn queue(&mut self) -> &mut State {
         self.access.queue(self.call.queue_id)
     }
 
-    /// Makes the reply wait for a batch of its queue.
+    /// Holds the reply until `batch`, which must belong to the command's queue, has committed.
     #[inline]
     pub fn depend_on(&mut self, batch: BatchId) {
         self.call.depend_on(batch);
     }
 
-    /// Switches to the queue of `key`, which the key specifications do not declare. A transaction
-    /// stays with its queue, and sees only committed writes in others.
+    /// Switches to the write queue of a key that the command's key specifications do not declare. A
+    /// transaction keeps its own queue, and sees only committed writes in the others.
     pub fn turn_to(&mut self, key: &[u8]) {
         if self.mode == Mode::Single {
             self.call.queue_id = self.access.data.write_queues.queue_of(key);
         }
     }
 
-    /// The queues that a command on all keys locks, one after the other. A transaction must keep
-    /// its own queue locked, so it sees only committed writes in others.
+    /// Returns the queues that a keyspace-wide command locks in turn. A transaction must keep its
+    /// own queue locked, so it sees only committed writes in the others.
     fn queue_ids(&self) -> QueueIds {
         match self.mode {
             Mode::Single => self.access.data.write_queues.queue_ids(),
@@ -391,19 +395,19 @@ impl<'c, 's> Context<'c, 's> {
         }
     }
 
-    /// Whether uncommitted effects may be in several queues.
+    /// Returns whether the uncommitted writes that this command must see may span several queues.
     pub fn is_spread(&self) -> bool {
         self.mode == Mode::Single
             && self.sees_uncommitted()
             && self.access.data.write_queues.are_several()
     }
 
-    /// Whether all writes are committed.
+    /// Returns whether all writes in the command's queues have been committed.
     pub fn is_quiet(&mut self) -> bool {
         self.queue_ids().all(|queue_id| self.access.queue(queue_id).is_quiet())
     }
 
-    /// Number of keys that commands wait for.
+    /// Returns the number of keys on which clients are blocked.
     pub fn awaited_keys(&mut self) -> usize {
         self.queue_ids().map(|queue_id| self.access.queue(queue_id).waiters().key_count()).sum()
     }
@@ -415,22 +419,24 @@ impl<'c, 's> Context<'c, 's> {
             .sum()
     }
 
-    /// Why a command that adds data would fail, if so.
+    /// Returns the error that a command adding data would currently get, if any.
     pub fn refusal(&mut self) -> Option<BatchError> {
         self.queue_ids().find_map(|queue_id| self.access.queue(queue_id).refusal())
     }
 
-    /// From now on, the command sees uncommitted effects, so that it reads several keys as of the
-    /// same moment. The reply waits for these effects.
+    /// Makes the command see uncommitted writes from now on, so that it gets a consistent view of
+    /// several keys. The reply is held until those writes commit.
     pub fn see_uncommitted(&mut self) {
         self.call.visibility = Visibility::Uncommitted;
     }
 
-    /// Called when the command has just read the root of a large collection at `key`. Locks the queue,
-    /// or on a follower the records, so that the root and the elements belong to the same moment.
+    /// Locks the large collection whose root was just read from `key`, so that the root and its
+    /// elements are consistent. This takes the queue lock, or on a follower requires the records
+    /// lock.
     ///
     /// # Errors
-    /// On a follower whose records are not locked yet. The command then runs again with the lock.
+    /// Fails on a follower if the records lock is not held yet. The command is then restarted with
+    /// the lock.
     pub(crate) fn lock_collection(&mut self, key: &[u8]) -> Result<FoundRoot, CommandError> {
         if self.access.records_lock.is_some() {
             return Ok(FoundRoot::Current);
@@ -449,8 +455,8 @@ impl<'c, 's> Context<'c, 's> {
         Ok(root)
     }
 
-    /// Whether an earlier request of the turn has locked the queue, and the queue has no uncommitted
-    /// effect on `key`. Then the committed value cannot change before the queue is released.
+    /// Returns whether an earlier request in this turn has already locked the queue, and `key` has
+    /// no uncommitted write. If so, its committed value cannot change until the queue is released.
     fn was_locked_and_unchanged(&mut self, key: &[u8]) -> bool {
         let queue_id = self.call.queue_id;
         let keyspace = self.access.keyspace.number();
@@ -458,18 +464,18 @@ impl<'c, 's> Context<'c, 's> {
         locked.is_some_and(|state| state.find(keyspace, key).is_none())
     }
 
-    // --- uncommitted effects ---
+    // --- Uncommitted writes ---
 
-    /// Whether the command sees uncommitted effects. On a follower whose records are locked, it does
-    /// not: the effects in its queue are of an earlier term.
+    /// Returns whether the command sees uncommitted writes. It does not while it holds a follower's
+    /// records lock, because any queued writes there are from an earlier term.
     #[inline]
     pub fn sees_uncommitted(&self) -> bool {
         self.call.visibility == Visibility::Uncommitted && self.access.records_lock.is_none()
     }
 
-    /// Calls `show` for every uncommitted effect in its queue on a key of its database, oldest
-    /// first. The reply waits for all effects of the queue. With [several
-    /// queues](Context::is_spread), wait until they are committed instead.
+    /// Calls `show` for each uncommitted operation on the command's database, oldest first, and
+    /// holds the reply until the queue's writes commit. With [several queues](Context::is_spread),
+    /// wait for the commits instead of calling this.
     pub fn each_uncommitted(&mut self, mut show: impl FnMut(Operation<'_>)) {
         debug_assert!(!self.is_spread(), "a reply depends on batches of one queue");
         let keyspace = self.access.keyspace.number();
@@ -485,8 +491,8 @@ impl<'c, 's> Context<'c, 's> {
         }
     }
 
-    /// Proposes all open batches. Returns the newest batch of each queue with uncommitted effects.
-    /// Only for commands outside of transactions that write nothing themselves.
+    /// Proposes all open batches, and returns the newest uncommitted batch of each queue. Only
+    /// read-only commands outside of transactions may call this.
     pub fn propose_gathered(&mut self) -> Vec<BatchId> {
         debug_assert_eq!(self.mode, Mode::Single);
         let queue_ids = self.queue_ids();
@@ -497,12 +503,13 @@ impl<'c, 's> Context<'c, 's> {
         queue_ids.filter_map(|queue_id| self.access.proposing(queue_id, flush)).collect()
     }
 
-    // --- long work ---
+    // --- Long-running work ---
 
-    /// Runs `job` on another thread while the connection waits. In a transaction, runs it at once.
+    /// Runs `job` on another thread while the connection waits. Inside a transaction, the job runs
+    /// inline instead.
     ///
     /// # Errors
-    /// The error of the job, if it ran at once.
+    /// Returns the job's error if it ran inline.
     pub(crate) fn offload(
         &mut self,
         reply: &mut Reply<'_>,
@@ -517,7 +524,8 @@ impl<'c, 's> Context<'c, 's> {
         }
     }
 
-    /// Runs a long computation that needs no keys on another thread. In a transaction, runs it at once.
+    /// Runs a long computation that accesses no keys on another thread, or inline inside a
+    /// transaction.
     pub fn compute(
         &mut self,
         reply: &mut Reply<'_>,

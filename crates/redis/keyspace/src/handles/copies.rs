@@ -1,4 +1,5 @@
-//! Limits the memory of a command. The allocator measures it, so small copies need no call.
+//! Limits the memory that a command uses. The allocator measures it, so small copies need no
+//! explicit accounting.
 //!
 //! ```text
 //!  check_memory   wherever work is counted, as for each element and each copied value
@@ -7,8 +8,9 @@
 //!  charge_write   all that the command writes, with its later copies on the way to the log
 //! ```
 //!
-//! Each fails at the memory limit of clients, unless the command has already written.
-//! `tests/memory` finds the commands that allocate much between two checks.
+//! Each of these checks fails when the client memory budget is exhausted, unless the command has
+//! already written something. `tests/memory` detects commands that allocate too much between two
+//! checks.
 
 use aryavarth::EntryRef;
 use aryavarth_resp::Args;
@@ -19,24 +21,27 @@ use crate::Context;
 use crate::error::{CommandError, CommandResult, NO_MEMORY};
 use crate::memory::Metered;
 
-/// Minimum length of a write whose copies count, in bytes.
+/// Size in bytes above which the copies of a write are charged to the client memory budget.
 pub const LONG_WRITE: usize = 1 << 20;
-/// Maximum length of a request whose own copies fit into the memory that each command gets for free.
+/// Maximum length in bytes of a request whose copies fit into the free memory allowance of each
+/// command.
 pub(super) const SHORT_REQUEST: usize = 64 << 10;
-/// Memory of an element or an argument besides its bytes.
+/// Memory overhead of an element or argument in addition to its contents, in bytes.
 pub const OVERHEAD: usize = 64;
-/// Number of copies of a write that count. The others exist for one batch at a time.
+/// Number of copies of a write that are charged to the memory budget. Further copies exist for only
+/// one batch at a time.
 pub(crate) const COPIES: usize = 2;
 
 impl<'s> Context<'_, 's> {
-    /// Fails if the command has allocated more than is left for clients.
+    /// Fails if the command has allocated more than the remaining client memory budget.
     #[inline]
     pub fn check_memory(&mut self) -> CommandResult {
         self.reserve(0)
     }
 
-    /// As [`check_memory`](Context::check_memory), while the command reads elements that it may write again.
-    /// It cannot be refused once it writes, so their later copies count now.
+    /// Like [`check_memory`](Context::check_memory), for elements that the command may write back.
+    /// Their future copies are charged now, because a command cannot be rejected once it has
+    /// started writing.
     #[inline]
     pub(super) fn check_elements(&mut self) -> CommandResult {
         let used = self.access.memory.used();
@@ -46,13 +51,14 @@ impl<'s> Context<'_, 's> {
         self.check_memory()
     }
 
-    /// Called before the command allocates `bytes` at once.
+    /// Checks the client memory budget before the command makes a single allocation of `bytes`.
     #[inline]
     pub fn reserve(&mut self, bytes: usize) -> CommandResult {
         self.admit(|memory| memory.reserve(bytes))
     }
 
-    /// Called before the command writes `bytes` in total. What it has allocated counts towards that.
+    /// Charges the memory that writing a total of `bytes` will need. Memory that the command has
+    /// already allocated counts towards it.
     pub fn charge_write(&mut self, bytes: usize) -> CommandResult {
         let total = bytes.saturating_mul(self.copies_of_write());
         self.admit(|memory| memory.cover(total) && memory.reserve(0))
@@ -65,7 +71,7 @@ impl<'s> Context<'_, 's> {
         if fits { Ok(()) } else { Err(NO_MEMORY) }
     }
 
-    /// Lends the memory of the command to `work`.
+    /// Runs `work` with the command's memory meter, borrowed separately from the context.
     #[inline]
     pub(super) fn with_memory<R>(
         &mut self,
@@ -82,30 +88,32 @@ impl<'s> Context<'_, 's> {
 
     fn copies_of_write(&self) -> usize {
         match self.data().config.hot().clients_memory() {
-            // Each value that a client could send can also be renamed, or get a deadline.
+            // With an explicit limit, charge only one copy, so that any value a client could send
+            // can also be renamed or given a deadline.
             Some(_) => 1,
             None => COPIES + usize::from(changes::are_wanted(self)),
         }
     }
 
-    /// Called before a long request writes. An operator who sets `maxmemory-clients` decides how long
-    /// requests may be, so their own copies are free then.
+    /// Charges memory for a long write request before it runs. If the operator has set
+    /// `maxmemory-clients`, that setting already bounds the request, so copies of its arguments are
+    /// free.
     #[cold]
     pub(crate) fn charge_request(&mut self, args: Args<'_>) -> CommandResult {
         if self.data().config.hot().clients_memory().is_some() {
-            // The measured buffers may be half empty.
+            // Allow twice the size, because the measured buffers may be only half full.
             self.access.memory.allow(2 * own_copies(args));
         }
         if args.bytes() > LONG_WRITE { self.charge_write(args.bytes()) } else { Ok(()) }
     }
 }
 
-/// The bytes that a request may add to a batch if it writes only its own arguments.
+/// Returns how many bytes a request may add to a batch if it writes only its own arguments.
 pub fn own_copies(args: Args<'_>) -> usize {
     4 * (args.bytes() + args.len() * OVERHEAD)
 }
 
-/// Copies a value, if the memory of the command allows that.
+/// Copies a value, or fails if that would exceed the command's memory budget.
 pub(super) fn copy(entry: EntryRef<'_>, memory: &mut Metered<'_>) -> Result<Value, CommandError> {
     memory.reserve(entry.value.len()).then(|| Value::of(entry)).ok_or(NO_MEMORY)
 }

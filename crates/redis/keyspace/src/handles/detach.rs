@@ -1,7 +1,7 @@
-//! Moves a long value out of the record of its key when only the key changes.
+//! Moves a long value out of its key's record when only the key's name or deadline changes.
 //!
-//! A new name or deadline copies the record, also to each follower. After this copy has gone into
-//! elements, further names and deadlines copy only a root.
+//! Such a change rewrites the whole record and replicates it to every follower. Once the value has
+//! been detached into element records, further changes rewrite only a small root.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -17,15 +17,17 @@ use super::division::Occasion;
 use super::open_string::stage_string;
 use crate::error::CommandError;
 
-/// Of so many copies of values below an extent, one detaches its value. A root costs index memory and
-/// a second read from the disk, so only keys that are copied often should get one.
+/// A value smaller than an extent is detached on only one in this many copies. A root costs index
+/// memory and a second disk read, so only frequently copied keys should get one.
 const COPIES_PER_DETACHMENT: u32 = 32;
 
 impl Collections<'_, '_, '_> {
-    /// Returns the record that the caller must write to `key` next: a new root, or `value` itself.
+    /// Moves a long value into element records if that is worthwhile. Returns the record that the
+    /// caller must write to `key` next: either a new root or `value` itself.
     pub(super) fn detach(&mut self, key: &[u8], value: Value) -> Result<Value, CommandError> {
         let Value { ref bytes, tag, expires_at } = value;
-        // Replicas learn of the expired fields of a small hash from its record.
+        // Keep a small hash with expiring fields intact, because its record is used to tell
+        // replicas which fields have expired.
         let has_field_deadlines = || !types::field_deadlines(tag, bytes, UnixMillis(0)).is_empty();
         if bytes.len() <= LONGEST_REWRITTEN || is_root(tag) || has_field_deadlines() {
             return Ok(value);
@@ -47,11 +49,11 @@ impl Collections<'_, '_, '_> {
     }
 
     fn detach_string(&mut self, key: &[u8], bytes: &[u8]) -> Result<Option<Value>, CommandError> {
-        // Three more records: the root, the owner, and the removal of an old name.
+        // Allow for three more records: the root, the owner record and the removal of the old key.
         let records = bytes.len().div_ceil(EXTENT) + 3;
         let keys = 3 * MAX_KEY_LENGTH;
         let fits = self.cx.limits().has_room_for_elements(records, bytes.len() + keys)?;
-        // Zeros are stored too, so that the value counts the same for `maxmemory`.
+        // Store all-zero extents too, so that the value's size for `maxmemory` does not change.
         let extents = (0..).step_by(EXTENT).zip(bytes.chunks(EXTENT));
         Ok(fits.then(|| stage_string(self.cx, key, extents)))
     }

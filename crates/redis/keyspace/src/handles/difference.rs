@@ -1,4 +1,5 @@
-//! The elements of a large collection that a command has changed.
+//! Computes which elements of a large collection a command has changed, so that only those are
+//! written.
 //!
 //! ```text
 //!  loaded   a=1  b=2       d=4
@@ -15,10 +16,10 @@ use super::selection::Selections;
 use crate::blocks::Change as ElementChange;
 use crate::error::{CommandError, CommandResult};
 
-/// The part and the suffix of an element.
+/// Identifies an element within its collection by its part and key suffix.
 type Place<'e> = (Part, &'e [u8]);
 
-/// The elements of a collection. `None` if it must be one record.
+/// Splits a collection into its elements, or returns `None` if it must be stored as one record.
 pub fn scatter<C: Collection>(value: &C) -> Option<ElementList> {
     let mut elements = ElementList::default();
     let scattered = value.scatter(&mut |part, suffix, value| elements.push(part, suffix, value));
@@ -31,19 +32,21 @@ struct Change<'e> {
     place: Place<'e>,
     old: Option<&'e [u8]>,
     new: Option<&'e [u8]>,
-    /// Its place among the new elements in the order of the command, from 1.
+    /// The element's 1-based position among the new elements, in the order the command supplied
+    /// them.
     number: Arrival,
 }
 
 /// The elements that differ between two states of a collection.
 pub struct Difference<'e> {
     changes: Vec<Change<'e>>,
-    /// The arrival after which added elements get theirs, if they do.
+    /// The insertion number after which new elements are numbered, or `None` if insertion order is
+    /// not tracked.
     after: Option<Arrival>,
 }
 
 impl<'e> Difference<'e> {
-    /// Compares elements, which must be in the order of their places.
+    /// Compares two sequences of elements, both of which must be sorted by part and suffix.
     pub fn between(
         old: impl Iterator<Item = (Place<'e>, &'e [u8])>,
         new: impl Iterator<Item = (Place<'e>, &'e [u8])>,
@@ -51,7 +54,8 @@ impl<'e> Difference<'e> {
         Difference::numbered(old, new.map(|(place, value)| (place, value, Arrival(1))))
     }
 
-    /// As [`between`](Difference::between), and keeps the order in which elements were added.
+    /// Like [`between`](Difference::between), but also preserves the order in which elements were
+    /// added.
     pub fn of_lists(old: &'e ElementList, new: &'e ElementList) -> Difference<'e> {
         Difference::numbered(
             old.iter(),
@@ -80,31 +84,32 @@ impl<'e> Difference<'e> {
         Difference { changes, after: None }
     }
 
-    /// The elements that are added or replaced, with their values.
+    /// Iterates over the added and replaced elements, with their new values.
     pub fn set(&self) -> impl Iterator<Item = (Place<'e>, &'e [u8])> {
         self.changes.iter().filter_map(|it| Some((it.place, it.new?)))
     }
 
-    /// How many more elements these parts have afterwards.
+    /// Returns the net change in the number of elements in `parts`.
     pub fn growth(&self, parts: &[Part]) -> i64 {
         let changes = self.changes.iter().filter(|it| parts.contains(&it.place.0));
         changes.map(|it| i64::from(it.new.is_some()) - i64::from(it.old.is_some())).sum()
     }
 
-    /// Gives the added names arrivals that follow `last`. Returns the latest one.
+    /// Assigns insertion numbers after `last` to the added elements, and returns the highest one.
     pub fn number_arrivals(&mut self, last: Arrival) -> Arrival {
         self.after = Some(last);
         let added = self.changes.iter().filter(|it| it.old.is_none() && it.place.0 == Part::Names);
         Arrival(last.0.saturating_add(added.map(|it| it.number.0).max().unwrap_or(0)))
     }
 
-    /// Number of changes, and bytes of their keys and values.
+    /// Returns the number of changes and the total bytes of their keys and values.
     fn size(&self) -> (usize, usize) {
         let bytes = |it: &Change<'_>| it.place.1.len() + it.new.map_or(0, <[u8]>::len);
         (self.changes.len(), self.changes.iter().map(bytes).sum())
     }
 
-    /// Length of a value whose record needs as much room in a batch.
+    /// Returns the length of a single value that would take as much room in a batch as these
+    /// changes.
     pub fn length(&self) -> usize {
         let (changes, bytes) = self.size();
         bytes + (changes + 2) * ELEMENT_OVERHEAD as usize
@@ -112,7 +117,7 @@ impl<'e> Difference<'e> {
 }
 
 impl Selections<'_, '_, '_> {
-    /// Whether one batch can contain the difference.
+    /// Returns whether all changes in `difference` fit into one batch.
     pub(in crate::handles) fn has_room_for_difference(
         &mut self,
         key: &[u8],
@@ -125,7 +130,7 @@ impl Selections<'_, '_, '_> {
             bytes +=
                 Elements::in_all_parts(self.cx, id).bytes_of_blocks(part[0].place.0, changed)?;
         }
-        // The root and the owner, which contains the key, may also be written.
+        // Allow for the root and the owner record as well, both of which contain the key.
         Ok(changes == 0
             || self.cx.limits().has_room_for_elements(changes + 2, bytes + 2 * key.len())?)
     }

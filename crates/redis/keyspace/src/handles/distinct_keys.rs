@@ -1,5 +1,5 @@
-//! The keys of a request without repetitions, so that each value is read once. Otherwise a short
-//! request could fill the memory with copies of one large value.
+//! Deduplicates the keys of a request so that each value is read only once. Otherwise, a short
+//! request could exhaust memory with copies of one large value.
 //!
 //! ```text
 //!  ZUNION 4 a b a a ─▶ keys a b    places 0 1 0 0
@@ -8,9 +8,9 @@
 use std::collections::HashMap;
 
 pub struct DistinctKeys<'k> {
-    /// In the order in which they first occur.
+    /// The distinct keys, in order of first occurrence.
     pub keys: Vec<&'k [u8]>,
-    /// For each key of the request, its place in `keys`.
+    /// The index into `keys` for each key argument of the request.
     pub places: Vec<usize>,
 }
 

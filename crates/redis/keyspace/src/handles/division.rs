@@ -1,4 +1,7 @@
-//! Writes whole values by elements: a root, and blocks of elements.
+//! Splits a whole value into a root record and blocks of elements, and writes them.
+//!
+//! The elements may be too large for one batch, so they can be written in earlier batches than the
+//! root:
 //!
 //! ```text
 //!  open batch: elements ─ full ─▶ proposed │ elements ─ full ─▶ proposed │ elements, root ─▶ …
@@ -6,12 +9,12 @@
 //!                                            from here on, commands see the collection
 //! ```
 //!
-//! The root is in the last batch, so the collection appears at once. The queue remains locked until
-//! then. If a batch fails, the log accepts none that follow, and the elements are removed like those of
-//! a deleted collection.
+//! The root is in the last batch, which makes the collection appear atomically, and the queue stays
+//! locked until then. If a batch fails, the log rejects all that follow, and the orphaned elements
+//! are removed like those of a deleted collection.
 //!
-//! In a transaction, and after the command has written something else, all effects must be in one batch.
-//! If they do not fit, the collection remains one record.
+//! Inside a transaction, or once the command has written something else, all writes must go into a
+//! single batch. If the elements do not fit, the collection is stored as one record.
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth::{Effect, ValueTag, WriteBatch};
@@ -33,18 +36,19 @@ use super::write::Event;
 use crate::error::{CommandError, CommandResult};
 use crate::random::random;
 
-/// Maximum size of the records for all elements of a value, in bytes, if one batch contains them.
+/// Maximum total size of a value's element records when they must all go into one batch, in bytes.
 const MAX_TOGETHER: u64 = 48 << 20;
-/// Number of elements, and their bytes, after which a batch is proposed.
+/// Number of records after which a batch of elements is proposed. `MAX_PORTION_BYTES` is the
+/// corresponding size limit.
 const MAX_PORTION: usize = 8192;
 const MAX_PORTION_BYTES: u64 = 4 << 20;
 
-/// Why a whole value is written.
+/// The reason for writing a whole value, which affects whether it is split into elements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Occasion {
-    /// It replaces the value of the key.
+    /// The value replaces whatever the key held before.
     Whole,
-    /// A part of it has changed, unless the key is new.
+    /// The value was modified in part, or created by such a modification.
     Change,
 }
 
@@ -114,8 +118,8 @@ impl RecordSink for SingleBatchSink<'_, '_, '_> {
 }
 
 impl Collections<'_, '_, '_> {
-    /// Writes a value of any type that another key had, or another program has sent. A large one is
-    /// stored by elements.
+    /// Writes a value of any type that was copied from another key or received from another
+    /// program. A large value is split into elements.
     pub(super) fn put_whole(&mut self, key: &[u8], value: &Value, event: Event) -> CommandResult {
         let Value { bytes, tag, expires_at } = value;
         let Some(value_type) = ValueType::of(*tag, bytes).filter(|_| !is_root(*tag)) else {
@@ -156,7 +160,7 @@ impl Collections<'_, '_, '_> {
         let id = CollectionId::new(Slot::of(key), random());
         self.cx.limits().check(key, id.root().len())?;
         self.cx.charge_write(length)?;
-        // Two more records: the root and the owner.
+        // Allow for two more records: the root and the owner record.
         let other = left + 2 * (key.len() as u64 + ELEMENT_OVERHEAD);
         let root = match self.may_write_ahead() {
             true => write_collection(id, scatter, &mut WriteAheadSink { cx: self.cx, bytes: 0 })?,
@@ -165,7 +169,8 @@ impl Collections<'_, '_, '_> {
         Ok(root.map(|bytes| Value { bytes, tag: value_type.root_tag(), expires_at: None }))
     }
 
-    /// A value that is written once and read whole is cheapest as one record.
+    /// Returns whether a value should be split into elements. One that is written once and read
+    /// whole is cheapest as a single record.
     fn is_worth_dividing(
         &mut self,
         key: &[u8],
@@ -187,7 +192,8 @@ impl Collections<'_, '_, '_> {
         })
     }
 
-    /// Writes the elements into the open batch, if it then has room for `other` bytes.
+    /// Writes all elements into the open batch, provided that this leaves room for `other` more
+    /// bytes.
     fn scatter_together(
         &mut self,
         id: CollectionId,
@@ -204,13 +210,14 @@ impl Collections<'_, '_, '_> {
         root
     }
 
-    /// Whether the elements of a new collection may be in earlier batches than its root.
+    /// Returns whether the elements of a new collection may be written in earlier batches than its
+    /// root.
     fn may_write_ahead(&self) -> bool {
         self.cx.mode == Mode::Single && !self.cx.access.has_written
     }
 
-    /// Adds records of a collection whose root is not written yet. Proposes the open batch whenever
-    /// that is large.
+    /// Stages records of a collection whose root has not been written yet, proposing the open batch
+    /// whenever it grows large.
     pub(in crate::handles) fn write_ahead(
         &mut self,
         write: impl FnOnce(&mut Emit<'_>),
@@ -218,9 +225,10 @@ impl Collections<'_, '_, '_> {
         emit_into(&mut WriteAheadSink { cx: self.cx, bytes: 0 }, write)
     }
 
-    /// The value of `from`, which was just read, as it is written to `to`. The elements of a large
-    /// collection are copied, so a string with few chunks keeps few. The caller must write the value
-    /// next. `None` if there is no value any more.
+    /// Prepares a copy of `value`, which was just read from the key `from`, and returns the record
+    /// that the caller must write to `to` next. Returns `None` if the value no longer exists.
+    ///
+    /// A large value is copied element by element, so a sparse string stays sparse.
     pub(crate) fn copy_of(
         &mut self,
         from: &[u8],

@@ -1,7 +1,7 @@
-//! The handle of a JSON document, which is one record of text or a [tree].
+//! A handle to a JSON document, which is stored either as one record of text or as a [tree].
 //!
-//! Changes stay in the handle until [`save`](Document::save), so a command can open several documents,
-//! and drop them after an error.
+//! Changes are buffered in the handle until [`save`](Document::save), so a command can modify
+//! several documents and simply drop them on error.
 
 mod nodes;
 
@@ -64,7 +64,8 @@ struct OpenTree<'k> {
     description: Description<'k>,
 }
 
-/// What the client has written. After a change of a part, more such changes are likely.
+/// Whether a client wrote a whole document or only part of it. A partial update suggests that more
+/// will follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Written {
     Whole,
@@ -101,7 +102,7 @@ impl<'k> Document<'k> {
         !matches!(self.content, Content::Missing)
     }
 
-    /// The length of the text, in bytes.
+    /// Returns the length of the document's JSON text, in bytes.
     pub fn length(&self) -> usize {
         match &self.content {
             Content::Missing => 0,
@@ -110,7 +111,8 @@ impl<'k> Document<'k> {
         }
     }
 
-    /// The bytes of text that the handle has copied: none of a tree.
+    /// Returns the bytes of JSON text that this handle holds in memory, which is 0 for a document
+    /// stored as a tree.
     pub fn copied(&self) -> usize {
         if let Content::Text(text) = &self.content { text.len() } else { 0 }
     }
@@ -124,7 +126,7 @@ impl<'k> Document<'k> {
         }
     }
 
-    /// For reading parts. `None` if the document is one text.
+    /// Returns the document's tree for partial reads, or `None` if it is not stored as a tree.
     pub fn tree<'h, 'c, 's>(
         &'h mut self,
         cx: &'h mut Context<'c, 's>,
@@ -132,7 +134,7 @@ impl<'k> Document<'k> {
         if let Content::Tree(open) = &mut self.content { Some(open.tree(cx)) } else { None }
     }
 
-    /// See [`Tree::update`].
+    /// Applies a partial update to a document that is stored as a tree. See [`Tree::update`].
     pub fn update<'t>(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -147,7 +149,8 @@ impl<'k> Document<'k> {
         Ok(())
     }
 
-    /// `text` must be compact, and repeat no name.
+    /// Replaces the whole document with `text`, which must be compact JSON without duplicate member
+    /// names.
     pub fn replace(&mut self, text: Vec<u8>, written: Written) {
         (self.content, self.written) = (Content::Text(Rc::new(text)), Some(written));
     }
@@ -157,14 +160,15 @@ impl<'k> Document<'k> {
         cx.remove_noting(self.key, &[(KeyEvents::MODULE, event)]);
     }
 
-    /// Saves all documents, or none.
+    /// Saves all modified documents atomically.
     pub fn save_all(
         cx: &mut Context<'_, '_>,
         mut all: Vec<Self>,
         event: &'static str,
     ) -> CommandResult {
         all.retain(|it| it.written.is_some());
-        // After the first write, the command can neither change its thread nor be refused memory.
+        // Check the total size up front, because after its first write a command can neither move
+        // to another thread nor be denied memory.
         let mut bytes = 0;
         for document in &all {
             document.check_growth(cx)?;
@@ -178,7 +182,8 @@ impl<'k> Document<'k> {
         cx.write_together(|cx| all.into_iter().try_for_each(|it| it.save(cx, event)))
     }
 
-    /// If the document was written, stores it and publishes `event`. The key keeps its deadline.
+    /// Stores the document and publishes `event`, if it was modified. The key keeps its expiration
+    /// time.
     pub fn save(self, cx: &mut Context<'_, '_>, event: &'static str) -> CommandResult {
         self.check_growth(cx)?;
         let Document { key, expires_at, content, written, stored_length } = self;
@@ -242,7 +247,8 @@ impl Writer<'_, '_, '_> {
 
     fn tree(&mut self, mut open: OpenTree<'_>, stored_length: usize) -> CommandResult {
         let length = Json::record_length(open.totals.length);
-        // A document from before the store joined a cluster may be longer, but must not grow.
+        // A document written before the store joined a cluster may exceed the length limit, as long
+        // as it does not grow.
         let is_exempt = self.cx.data().cluster.is_some() && open.totals.length <= stored_length;
         if length > self.cx.config().hot().max_value_length() && !is_exempt {
             self.cx.limits().check(self.key, length)?;
@@ -253,7 +259,8 @@ impl Writer<'_, '_, '_> {
         }
         let change = match open.description.commands.take() {
             Some(commands) => Change::partial(self.cx, self.key, |it| {
-                // The root is written even if no value differs, so some command must stand for it.
+                // The root is rewritten even if no value changed, so emit a harmless command to
+                // describe that write.
                 if commands.is_empty() {
                     it.set_deadline(self.expires_at);
                 }
@@ -276,7 +283,7 @@ impl Writer<'_, '_, '_> {
         })
     }
 
-    /// Whether one batch can contain the changed nodes, the root and its owner.
+    /// Returns whether the changed nodes, the root and the owner record fit into one batch.
     fn has_room(&mut self, nodes: &OpenNodes) -> Result<bool, CommandError> {
         let (count, bytes) = nodes.changes();
         self.cx.work().expect_bytes(bytes)?;

@@ -1,4 +1,5 @@
-//! Random elements of a collection that may repeat.
+//! Samples random elements from a collection with replacement, so the same element may be returned
+//! repeatedly.
 
 use aryavarth_resp::Reply;
 use aryavarth_types::types::Named;
@@ -10,21 +11,22 @@ use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::random::generator;
 
-/// Maximum length of a reply in which elements repeat, in bytes.
+/// Maximum length of a reply that samples elements with replacement, in bytes.
 const LONGEST_REPLY: usize = 1 << 30;
 
 pub const OUT_OF_RANGE: CommandError = CommandError::text("ERR value is out of range");
 
-/// Random elements of a selection. They may repeat.
+/// A random sample, drawn with replacement, from the loaded elements of a collection.
 pub struct Draws {
     pub count: usize,
-    /// Their positions in the selection. `None` if it has all elements, of which any may follow.
+    /// The position of each draw among the loaded elements, or `None` if the whole collection is
+    /// loaded and positions are drawn on demand.
     positions: Option<Vec<usize>>,
 }
 
 impl Draws {
-    /// Draws `count` elements of the collection at `key`. Also returns a selection that contains
-    /// them; it is empty if the key does not exist.
+    /// Samples `count` elements from the collection at `key`. Also returns the loaded elements that
+    /// the sample refers to, which are empty if the key does not exist.
     pub(super) fn of<C: Named>(
         cx: &mut Context<'_, '_>,
         key: &[u8],
@@ -42,8 +44,8 @@ impl Draws {
         if count >= length {
             return Ok((cx.selections().gather(root, Needed::All)?, all));
         }
-        // The ranks are only drawn to know which elements repeat. The selection has other elements,
-        // which were drawn with the same chance.
+        // These ranks only determine which draws repeat. The elements themselves are sampled
+        // separately, with the same uniform probability.
         let mut random = generator();
         let ranks: Vec<usize> = (0..count).map(|_| random.usize(..length)).collect();
         let mut different = ranks.clone();
@@ -57,11 +59,11 @@ impl Draws {
         ))
     }
 
-    /// Replies with the elements. `length` is that of the selection. `show` writes the element at a
-    /// position.
+    /// Writes the sampled elements to the reply by calling `show` with each position. `length` is
+    /// the number of loaded elements.
     ///
     /// # Errors
-    /// If the reply becomes too long, or the client is gone.
+    /// Fails if the reply grows too long or the client disconnects.
     pub fn show(
         &self,
         cx: &mut Context<'_, '_>,
@@ -69,7 +71,8 @@ impl Draws {
         reply: &mut Reply<'_>,
         mut show: impl FnMut(usize, &mut Reply<'_>),
     ) -> CommandResult {
-        // If the command runs on another thread, elements may be missing. Then it starts again.
+        // A command that runs off the worker thread may find elements missing, in which case it is
+        // restarted.
         let Some(last) = length.checked_sub(1) else { return Ok(()) };
         let start = reply.buffer().len();
         let mut random = generator();

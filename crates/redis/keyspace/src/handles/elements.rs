@@ -1,15 +1,19 @@
-//! Reads and changes large collections element by element.
+//! Reads and modifies individual elements of large collections.
+//!
+//! A large collection's key holds only a root record with the collection's ID. The elements are
+//! stored under that ID in a separate ordered keyspace, grouped into key ranges called parts. A
+//! sorted set, for example, has one part ordered by member and another ordered by score.
 //!
 //! ```text
 //!  root ─▶ Elements ─▶ blocks ─┬─ uncommitted records     write_path::elements
 //!                              └─ committed records       the ordered keyspace `elements`
 //! ```
 //!
-//! The queue of the key remains locked, so no other command changes the collection. The store may
-//! apply uncommitted changes at the same time; a command then sees the same elements as before.
-//! A [`Walk`] also sees the same elements if its own command commits these changes.
+//! The key's write queue stays locked, so no other command can modify the collection. The store may
+//! apply uncommitted changes concurrently, but that does not alter the elements that a command
+//! sees. The same holds for a [`Walk`] whose own command commits those changes.
 //!
-//! A follower in a cluster has only committed elements. It applies no entry while a command reads.
+//! A follower has only committed elements, and applies no log entries while a command is reading.
 
 mod change;
 mod copy;
@@ -42,13 +46,13 @@ pub struct Root {
     pub id: CollectionId,
     /// The deadline of the key.
     pub expires_at: Option<UnixMillis>,
-    /// When the last field of a hash expires, if all fields do.
+    /// The time at which the last field of a hash expires, if all its fields have deadlines.
     pub end: Option<UnixMillis>,
     pub compact: Option<Compact>,
 }
 
 impl Root {
-    /// The root with these bytes. `None` if they are malformed, or a later release wrote them.
+    /// Decodes a root record. Returns `None` if it is malformed or was written by a later release.
     pub fn read(
         value_type: ValueType,
         bytes: &[u8],
@@ -64,16 +68,18 @@ impl Root {
         })
     }
 
-    /// As [`read`](Root::read), for a value with the tag of a root.
+    /// Like [`read`](Root::read), but takes the type and deadline from `value`, which must be
+    /// tagged as a root.
     pub(super) fn of(value: &Value) -> Option<Root> {
         Root::read(ValueType::of(value.tag, &value.bytes)?, &value.bytes, value.expires_at)
     }
 }
 
-/// The elements of a large collection, as a command sees them.
+/// The elements of a large collection, as seen by the current command.
 ///
-/// All functions fail if the store cannot be read; a write then undoes its command. Before a write, the
-/// caller must [check](super::batch_limits::BatchLimits::check_elements) that it fits into a batch.
+/// All methods fail if the store cannot be read, and a failed write rolls back its command. Before
+/// writing, the caller must [check](super::batch_limits::BatchLimits::check_elements) that the
+/// changes fit into a batch.
 pub struct Elements<'e, 'c, 's> {
     cx: &'e mut Context<'c, 's>,
     id: CollectionId,
@@ -81,7 +87,8 @@ pub struct Elements<'e, 'c, 's> {
 }
 
 impl<'e, 'c, 's> Elements<'e, 'c, 's> {
-    /// The elements of a large collection of type `C`, whose root the command has found.
+    /// Opens the elements of a large collection of type `C`. The command must already have looked
+    /// up its root.
     pub(in crate::handles) fn of<C: Collection>(
         cx: &'e mut Context<'c, 's>,
         id: CollectionId,
@@ -93,7 +100,7 @@ impl<'e, 'c, 's> Elements<'e, 'c, 's> {
         Elements::of::<Stream<'static>>(cx, id)
     }
 
-    /// The elements of a collection with these main parts.
+    /// Opens a large collection whose elements are stored in the given main parts.
     pub(in crate::handles) fn in_parts(
         cx: &'e mut Context<'c, 's>,
         id: CollectionId,
@@ -106,7 +113,7 @@ impl<'e, 'c, 's> Elements<'e, 'c, 's> {
         Elements { cx, id, parts }
     }
 
-    /// The elements of all parts.
+    /// Opens a large collection of any type, covering the records in all its parts.
     pub(in crate::handles) fn in_all_parts(cx: &'e mut Context<'c, 's>, id: CollectionId) -> Self {
         Elements::in_parts(cx, id, MainParts { main: Part::Names, last: Part::Body })
     }
@@ -114,7 +121,9 @@ impl<'e, 'c, 's> Elements<'e, 'c, 's> {
 
 impl<'s> Elements<'_, '_, 's> {
     fn stored(&mut self) -> Committed<'s> {
-        // A range reads ahead. So its error could reach a writer after the first write, which is too late.
+        // Only read-only commands may leave the worker because of a long record. Range scans read
+        // ahead, so a writer could get that error after its first write, when it is too late to
+        // move.
         let may_move = !self.cx.spec.may_write() && self.cx.work().may_leave_worker();
         let longest = if may_move { LARGE } else { usize::MAX };
         let snapshot = self.cx.access.snapshot.clone();
@@ -122,7 +131,8 @@ impl<'s> Elements<'_, '_, 's> {
         Committed { keyspace: self.cx.data().databases.elements(), snapshot, waiting, longest }
     }
 
-    /// Calls `read`, perhaps more than once. The reply waits for the uncommitted changes that it may have seen.
+    /// Calls `read` with the collection's blocks, possibly more than once. The reply is held until
+    /// any uncommitted changes that it may have seen are committed.
     #[inline]
     fn in_blocks<T>(
         &mut self,
@@ -152,35 +162,35 @@ impl<'s> Elements<'_, '_, 's> {
         if self.cx.access.has_written { self.tear(error) } else { error }
     }
 
-    /// The queue with the uncommitted changes. `None` on a follower.
+    /// Returns the write queue that holds the uncommitted changes, or `None` on a follower.
     fn queue(&mut self) -> Option<&mut State> {
         if self.cx.sees_uncommitted() { Some(self.cx.queue()) } else { None }
     }
 
-    /// The range of the keys of a part. The second key is excluded.
+    /// Returns the half-open key range that `part` occupies.
     fn bounds(&self, part: Part) -> (Vec<u8>, Vec<u8>) {
         (self.id.key(part, &[]), self.id.end(part))
     }
 
-    /// The key of an element.
+    /// Returns the full storage key of the element with `suffix` in `part`.
     pub fn key(&self, part: Part, suffix: &[u8]) -> Vec<u8> {
         self.id.key(part, suffix)
     }
 
-    /// The value of an element.
+    /// Returns a copy of an element's value, or `None` if the element does not exist.
     pub fn get(&mut self, part: Part, suffix: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         let key = self.id.key(part, suffix);
         self.value(&key)
     }
 
-    /// The value of the element with this key.
+    /// Returns a copy of the value stored under the full element key `key`.
     fn value(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         let value = self.read(key, <[u8]>::to_vec)?;
         self.cx.check_memory().map(|()| value)
     }
 
-    /// Calls `take` with the value of the element with this key. `None` if it does not exist. `take`
-    /// may be called twice; the last result counts.
+    /// Calls `take` with the value of the element at `key`, or returns `None` if it does not exist.
+    /// If `take` is called twice, its last result is returned.
     pub fn read<R>(
         &mut self,
         key: &[u8],
@@ -194,7 +204,7 @@ impl<'s> Elements<'_, '_, 's> {
         Ok(taken.filter(|_| exists))
     }
 
-    /// Number of elements, without expired ones.
+    /// Returns the number of elements, excluding expired ones.
     pub fn len(&mut self) -> Result<u64, CommandError> {
         Ok(self.main_len()? + self.expiring_len()?)
     }
@@ -203,23 +213,26 @@ impl<'s> Elements<'_, '_, 's> {
         Ok(self.main_len()? == 0 && self.expiring_len()? == 0)
     }
 
-    /// The length of the main part, and the ends of the collection if they are cached.
+    /// Returns the collection's summary: the length of its main part and, if cached, its first and
+    /// last positions.
     pub fn summary(&mut self) -> Result<Summary, CommandError> {
         let (summary, batch) = self.read_summary(|summary| *summary)?;
         Ok(Summary { batch, ..summary })
     }
 
-    /// Number of elements of the main part.
+    /// Returns the number of elements in the main part, which excludes hash fields that have
+    /// deadlines.
     pub fn main_len(&mut self) -> Result<u64, CommandError> {
         Ok(self.read_summary(|summary| summary.count)?.0)
     }
 
-    /// The ends of the collection if they are known, see [`Summary::ends`].
+    /// Returns the collection's first and last positions, if known. See [`Summary::ends`].
     pub fn ends(&mut self) -> Result<Option<(u64, u64)>, CommandError> {
         Ok(self.read_summary(|summary| summary.ends)?.0)
     }
 
-    /// A part of the summary, and the uncommitted batch for which the reply then waits.
+    /// Applies `read` to the collection's summary. Also returns the uncommitted batch, if any, that
+    /// the reply now depends on.
     #[inline]
     fn read_summary<R>(
         &mut self,
@@ -236,7 +249,7 @@ impl<'s> Elements<'_, '_, 's> {
         Ok((part, batch))
     }
 
-    /// Computes the summary, and caches it.
+    /// Computes the collection's summary and caches it in the write queue.
     #[cold]
     fn summarize(&mut self) -> Result<Summary, CommandError> {
         let id = self.id;
@@ -245,14 +258,14 @@ impl<'s> Elements<'_, '_, 's> {
         let has_expiring = self.finds_expiring()?;
         let mut summary = Summary { count, has_expiring, ..Summary::default() };
         if let Some(state) = self.queue() {
-            // Later commands that use the number must wait for the same changes.
+            // Later commands that use the cached count depend on the same uncommitted changes.
             summary.batch = state.changed_records(id).and_then(ChangedRecords::newest);
             state.cache_summary(id, summary);
         }
         Ok(summary)
     }
 
-    /// Adds what a command has found out to the cached summary.
+    /// Applies `update` to the collection's cached summary.
     pub fn update_summary(
         &mut self,
         update: impl FnOnce(&mut Summary),
@@ -266,7 +279,8 @@ impl<'s> Elements<'_, '_, 's> {
         Ok(())
     }
 
-    /// The ends of the collection if they are cached, see [`Summary::ends`].
+    /// Returns the collection's first and last positions if they are cached, without computing a
+    /// summary. See [`Summary::ends`].
     pub fn cached_ends(&mut self) -> Option<(u64, u64)> {
         let id = self.id;
         let (ends, batch) = self.queue()?.read_summary(id, |summary| summary.ends)?;
@@ -274,14 +288,14 @@ impl<'s> Elements<'_, '_, 's> {
         ends
     }
 
-    /// Caches the ends of a list or a sorted set, see [`Summary::ends`]. `None` if items were added or
-    /// removed anywhere in a list.
+    /// Caches the first and last positions of a list or sorted set (see [`Summary::ends`]). Pass
+    /// `None` after adding or removing list items at arbitrary positions.
     pub fn cache_ends(&mut self, ends: Option<(u64, u64)>) -> Result<(), CommandError> {
         self.update_summary(|summary| summary.ends = ends)
     }
 
-    /// The element of a part that follows the one with `suffix`, which need not exist. With
-    /// [`End::Right`], the one before it.
+    /// Returns the first element of `part` after `suffix`, or with [`End::Right`] the last one
+    /// before it. No element needs to exist at `suffix` itself.
     pub fn neighbor(
         &mut self,
         part: Part,
@@ -294,21 +308,21 @@ impl<'s> Elements<'_, '_, 's> {
         Walk::new(keys, end).first(self)
     }
 
-    /// The first element of a part, or the last one.
+    /// Returns the first or last element of `part`, depending on `end`.
     pub fn outermost(&mut self, part: Part, end: End) -> Result<Option<Element>, CommandError> {
         let (from, to) = self.bounds(part);
         Walk::new(from..to, end).first(self)
     }
 
-    /// Iterates over the elements of a part whose suffixes are in `from..to`. With [`End::Right`], in
-    /// reverse order.
+    /// Iterates over the elements of `part` whose suffixes are in `from..to`. [`End::Right`]
+    /// reverses the order.
     pub fn walk(&self, part: Part, from: &[u8], to: Option<&[u8]>, end: End) -> Walk {
         let to = to.map_or_else(|| self.id.end(part), |to| self.id.key(part, to));
         let from = self.id.key(part, from);
         Walk::new(from..to, end)
     }
 
-    /// The elements of a part whose suffixes are in `from..to`.
+    /// Returns the elements of `part` whose suffixes are in `from..to`.
     pub fn between(
         &mut self,
         part: Part,
@@ -327,12 +341,12 @@ impl<'s> Elements<'_, '_, 's> {
         Ok(found)
     }
 
-    /// Iterates over the main parts, which contain each element once.
+    /// Iterates over the collection's main parts, visiting each element exactly once.
     pub fn walk_all(&self) -> Walk {
         Walk::new(self.id.range(self.parts), End::Left)
     }
 
-    /// The elements of the main parts.
+    /// Returns copies of all elements in the collection's main parts.
     pub fn all(&mut self) -> Result<Vec<Element>, CommandError> {
         let length = self.len()?;
         self.cx.work().expect_elements(length)?;
@@ -340,12 +354,13 @@ impl<'s> Elements<'_, '_, 's> {
         self.collect(walk)
     }
 
-    /// The whole collection.
+    /// Loads the whole collection into memory.
     pub fn gather<C: Collection>(&mut self) -> Result<C, CommandError> {
         C::gather(&mut self.all()?.into_iter()).ok_or(MALFORMED)
     }
 
-    /// The elements of the main parts with these suffixes, in their order.
+    /// Loads a partial collection that contains only the elements with the given suffixes, in
+    /// suffix order.
     pub fn with_suffixes<C: Collection>(
         &mut self,
         suffixes: impl IntoIterator<Item = Vec<u8>>,

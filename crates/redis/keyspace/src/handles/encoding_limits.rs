@@ -1,6 +1,7 @@
-//! The sizes from which Redis stores a collection in another encoding, as `CONFIG SET` has changed them.
+//! The configurable size thresholds at which Redis switches a collection to another encoding.
 //!
-//! The reply of `OBJECT ENCODING` follows the limits, and raised ones delay the division of a value.
+//! `OBJECT ENCODING` reports encodings according to these limits, and raising them delays splitting
+//! a value into elements.
 
 use std::sync::LazyLock;
 
@@ -19,7 +20,7 @@ struct Limits {
     list: i32,
 }
 
-/// The most entries of a listpack, and the maximum length of each.
+/// The maximum number of entries in a listpack, and the maximum length of each entry.
 #[derive(PartialEq)]
 struct Listpack(usize, Bytes);
 
@@ -41,12 +42,14 @@ impl Listpack {
     }
 }
 
-/// Whether all limits have their defaults, which the stored encoding of a value assumes.
+/// Returns whether all encoding limits have their default values, which a value's stored encoding
+/// assumes.
 pub(super) fn are_default(config: &Config) -> bool {
     Limits::of(config) == *DEFAULTS
 }
 
-/// Whether Redis would keep the order of elements beyond the defaults. Blocks cannot, but one record does.
+/// Returns whether raised limits would make Redis preserve insertion order in larger collections
+/// than by default. A single record can preserve that order, but blocks cannot.
 pub(super) fn keep_order_longer(config: &Config, value_type: ValueType) -> bool {
     let limits = Limits::of(config);
     let default = &*DEFAULTS;
@@ -59,7 +62,8 @@ pub(super) fn keep_order_longer(config: &Config, value_type: ValueType) -> bool 
     }
 }
 
-/// The encoding of a collection with the current limits. `stored` is its encoding with the defaults.
+/// Returns a collection's encoding under the current limits. `stored` is its encoding under the
+/// default limits.
 pub(super) fn encoding(config: &Config, stored: &'static str, object: &Object) -> &'static str {
     let limits = Limits::of(config);
     match object {
@@ -80,7 +84,7 @@ pub(super) fn encoding(config: &Config, stored: &'static str, object: &Object) -
             let size: usize = items.iter().map(|item| item.len() + 2).sum();
             let is_small = match i64::from(limits.list) {
                 entries @ 0.. => items.len() as i64 <= entries.max(1),
-                // -1 is 4 KiB, -5 is 64 KiB.
+                // Negative limits are size classes, from -1 for 4 KiB to -5 for 64 KiB.
                 class => size <= 2048 << class.unsigned_abs().min(5),
             };
             if is_small { stored } else { "quicklist" }

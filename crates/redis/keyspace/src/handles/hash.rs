@@ -1,4 +1,4 @@
-//! The hash at a key.
+//! The handle through which commands read and modify a hash.
 
 use std::collections::HashSet;
 
@@ -18,29 +18,30 @@ use super::write::DEL;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
-/// The fields that a command [changes](HashAt::change), with `get`, `set`, `set_deadline` and `remove`.
-/// A missing hash has none.
+/// The hash fields loaded for a command to [change](HashAt::change), using `get`, `set`,
+/// `set_deadline` and `remove`. Empty if the hash does not exist.
 pub type NamedFields = NamedElements<Hash>;
 
-/// The hash at a key, which may not exist. Fields that have expired are invisible.
+/// A handle to the hash at a key, which may not exist. Expired fields are invisible.
 ///
-/// All functions fail with `WRONGTYPE` if the key has a value of another type, or if the store cannot be
-/// read. If one that writes fails, nothing was written; for several writes, use
-/// [`write_together`](Context::write_together). Removing the last element removes the key and its deadline.
-/// A function without an `event` publishes that of the Redis command which does the same.
+/// All methods fail if the store cannot be read, or with `WRONGTYPE` if the key holds another type.
+/// A failed write has no effect; use [`write_together`](Context::write_together) to make several
+/// writes atomic. Removing the last field removes the key and its deadline. Methods without an
+/// `event` parameter publish the keyspace event of the equivalent Redis command.
 pub struct HashAt<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],
 }
 
 impl HashAt<'_, '_, '_> {
-    /// Number of fields; 0 if the hash does not exist.
+    /// Returns the number of fields, or 0 if the hash does not exist.
     pub fn len(&mut self) -> Result<usize, CommandError> {
         let now = self.cx.now();
         self.cx.collections().length::<Hash>(self.key, |packed| Fields::of(packed, now).count_all())
     }
 
-    /// Calls `take` with the value of a field. It may be called twice; the last result counts.
+    /// Calls `take` with the value of `field`. If `take` is called twice, its last result is
+    /// returned.
     pub fn get<R>(
         &mut self,
         field: &[u8],
@@ -49,7 +50,7 @@ impl HashAt<'_, '_, '_> {
         self.cx.selections().named_element::<Hash, R>(self.key, field, take)
     }
 
-    /// Calls `show` with fields of the hash, among them the needed ones that exist.
+    /// Calls `show` with a subset of the hash that includes every existing field in `needed`.
     pub fn view(
         &mut self,
         needed: Needed<'_>,
@@ -69,8 +70,8 @@ impl HashAt<'_, '_, '_> {
         Ok(())
     }
 
-    /// Replies with all fields. `header` begins a reply for a number of fields, and `show` adds a field
-    /// with a name and a value.
+    /// Replies with all fields. `header` starts the reply given the field count, and `show` writes
+    /// each name and value.
     pub fn show(
         &mut self,
         reply: &mut Reply<'_>,
@@ -96,7 +97,7 @@ impl HashAt<'_, '_, '_> {
             }
             Found::Large(root) => {
                 let mut hash = Elements::of::<Hash>(self.cx, root.id);
-                // The header needs the number of fields that expire, so these are read before it.
+                // Read the expiring fields first, because the reply header needs their count.
                 let mut last = reply.fragment();
                 let mut expiring = 0;
                 hash.each_expiring(|name, value| {
@@ -112,8 +113,8 @@ impl HashAt<'_, '_, '_> {
         Ok(())
     }
 
-    /// Calls `take` with at least the elements that one call of `HSCAN` needs. It may be called twice;
-    /// the last result counts. `None` if the key does not exist.
+    /// Calls `take` with at least the fields needed for one `HSCAN` page, or returns `None` if the
+    /// key does not exist. If `take` is called twice, its last result is returned.
     pub fn page<R>(
         &mut self,
         request: PageRequest,
@@ -128,7 +129,7 @@ impl HashAt<'_, '_, '_> {
         self.cx.selections().packed_page::<Hash, _>(self.key, request, take)
     }
 
-    /// Draws `count` fields, which may repeat.
+    /// Samples `count` random fields with replacement.
     pub fn draw(&mut self, count: usize) -> Result<(Hash, Draws), CommandError> {
         let now = self.cx.now();
         let (mut hash, mut draws) = Draws::of::<Hash>(self.cx, self.key, count)?;
@@ -139,7 +140,7 @@ impl HashAt<'_, '_, '_> {
         Ok((hash, draws))
     }
 
-    /// Sets fields, and removes their deadlines. `fields` has names and values in turn. Returns the number
+    /// Sets fields from alternating names and values, clearing their deadlines. Returns the number
     /// of new fields.
     pub fn set(&mut self, fields: Args<'_>) -> Result<usize, CommandError> {
         self.change(fields.iter().step_by(2), |hash| {
@@ -148,7 +149,7 @@ impl HashAt<'_, '_, '_> {
         })
     }
 
-    /// Removes fields. Returns how many there were.
+    /// Removes the named fields, and returns how many of them existed.
     pub fn remove(&mut self, names: Args<'_>) -> Result<usize, CommandError> {
         self.change(names.iter(), |hash| {
             let removed = hash.remove(names.iter());
@@ -156,8 +157,9 @@ impl HashAt<'_, '_, '_> {
         })
     }
 
-    /// Calls `change`, which may read, set and remove only the fields with these names, and their
-    /// deadlines. The closure returns `(result, event)`; if the event is `None`, nothing is written.
+    /// Loads the fields in `names` and passes them to `change`, which may access only those fields
+    /// and their deadlines. The closure returns `(result, event)`, and nothing is written if the
+    /// event is `None`.
     pub fn change<'n, R>(
         &mut self,
         names: impl ExactSizeIterator<Item = &'n [u8]> + Clone,
@@ -180,8 +182,11 @@ impl HashAt<'_, '_, '_> {
         Ok(result)
     }
 
-    /// As [`set`](HashAt::set), with a deadline, if `is_met`. Returns that. Also publishes `hexpire`. If the
-    /// deadline has passed, removes the fields, and publishes `hset` and `hdel` as Redis does.
+    /// Like [`set`](HashAt::set), but only if `is_met` holds, and the fields expire at `deadline`.
+    /// Also publishes `hexpire`, and returns whether the condition held.
+    ///
+    /// If the deadline has already passed, the fields are removed instead, and `hset` and `hdel`
+    /// are published as in Redis.
     pub fn set_until(
         &mut self,
         fields: Args<'_>,
@@ -215,7 +220,7 @@ impl HashAt<'_, '_, '_> {
                     .change(names.clone(), |hash| Ok((hash.remove(names) > 0, Some("hdel"))))
             });
         }
-        // Nothing changes, so there is no batch with which to send the events.
+        // Nothing is written, so publish the events directly instead of attaching them to a batch.
         let is_missing = !self.cx.exists(key)?;
         for (class, event) in [set, removed].into_iter().chain(is_missing.then_some(DEL)) {
             self.cx.data().host.publish_event(class, event, self.cx.access.database, key);
@@ -229,9 +234,10 @@ impl HashAt<'_, '_, '_> {
     }
 }
 
-/// What the description of a change needs to know of the fields before it.
+/// The state of hash fields before a change, which is needed to describe the change to replicas.
 struct FormerFields<'n> {
-    /// The named fields, and whether each existed. Each is listed once, so its value is copied once.
+    /// The fields that the command names, and whether each existed. They are deduplicated so that
+    /// each value is copied only once.
     named: Vec<(&'n [u8], bool)>,
     /// Fields that had expired. A replica may still have them.
     expired: Vec<Vec<u8>>,
@@ -271,7 +277,8 @@ impl<'n> FormerFields<'n> {
             value,
             deadline,
         }));
-        // On a copy that is behind, the fields may have expired, and the key with them.
+        // Resend the key's deadline, because on a lagging replica the fields may already have
+        // expired and taken the key with them.
         if self.had_deadline && !present.is_empty() && fields.key_deadline().is_some() {
             it.set_deadline(fields.key_deadline());
         }

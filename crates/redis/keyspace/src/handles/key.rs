@@ -1,4 +1,4 @@
-//! A key with a value of any type.
+//! Operations on a key that do not depend on the type of its value.
 
 use std::time::Duration;
 
@@ -19,18 +19,19 @@ use crate::error::{CommandError, CommandResult};
 use crate::eviction::{Kept, frequency};
 use crate::{Context, Data};
 
-/// Bytes of a payload of `DUMP` around the value: its type, a version and a checksum.
+/// Framing overhead of a `DUMP` payload in bytes: the type, the version and the checksum.
 const DUMP_FRAME: usize = 1 + 2 + 8;
 
-/// A key, which may not exist. [`Context`] has `exists`, `expiry`, `set_deadline` and `remove`.
+/// A handle to a key of any type, which may not exist. See [`Context`] for `exists`, `expiry`,
+/// `set_deadline` and `remove`.
 ///
-/// All functions fail if the store cannot be read. If one that writes fails, nothing was written.
+/// All methods fail if the store cannot be read. A failed write has no effect.
 pub struct KeyAt<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],
 }
 
-/// What happens if the target of a copy or of a restore exists.
+/// What to do if the destination key of a copy or restore already exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IfTaken {
     Keep,
@@ -38,10 +39,10 @@ pub enum IfTaken {
 }
 
 impl KeyAt<'_, '_, '_> {
-    /// The type of the value.
+    /// Returns the type of the key's value, or `None` if the key does not exist.
     ///
     /// # Errors
-    /// Also if a later release has written the value.
+    /// Fails if the value is unreadable or was written by a later release.
     pub fn value_type(&mut self) -> Result<Option<ValueType>, CommandError> {
         self.cx
             .read_start(self.key, |entry, _| {
@@ -50,14 +51,15 @@ impl KeyAt<'_, '_, '_> {
             .transpose()
     }
 
-    /// Whether the key has a value of another type. Counts no hit and no miss.
+    /// Returns whether the key holds a type other than `expected`. The lookup does not count as a
+    /// keyspace hit or miss.
     pub fn has_other_type(&mut self, expected: ValueType) -> Result<bool, CommandError> {
         let found =
             self.cx.look_up_start(self.key, |entry, _| ValueType::of(entry.tag, entry.value))?;
         Ok(found.is_some_and(|found| found != Some(expected)))
     }
 
-    /// Replies with the value in the form of `DUMP`, or with null.
+    /// Replies with the value in `DUMP` format, or with null if the key does not exist.
     pub fn show_dump(&mut self, reply: &mut Reply<'_>) -> CommandResult {
         self.cx.work().expect_value(self.key)?;
         let start = reply.buffer().len();
@@ -76,11 +78,12 @@ impl KeyAt<'_, '_, '_> {
         dumped.unwrap_or(Ok(()))
     }
 
-    /// Replaces the value by that of a payload of `DUMP` or of a backup. Calls `deadline` after the check for
-    /// `BUSYKEY`, so that errors have the order of Redis.
+    /// Restores the key from a `DUMP` or backup payload. `deadline` is called after the `BUSYKEY`
+    /// check, so that errors take the same precedence as in Redis.
     ///
     /// # Errors
-    /// Also if the payload is malformed. `BUSYKEY` if the key exists and is kept.
+    /// Fails if the payload is malformed, or with `BUSYKEY` if the key exists and may not be
+    /// replaced.
     pub fn restore(
         &mut self,
         payload: &[u8],
@@ -90,8 +93,8 @@ impl KeyAt<'_, '_, '_> {
         restore::restore(self.cx, self.key, payload, if_taken, deadline)
     }
 
-    /// Writes the value, or the removal of a missing key, to the log again. Publishes no event. Returns
-    /// whether the key exists.
+    /// Appends the key's current value to the log again, or a removal if it has none, without
+    /// publishing an event. Returns whether the key exists.
     pub fn rewrite(&mut self) -> Result<bool, CommandError> {
         let value = self.cx.stored_value(self.key)?;
         if let Some(value) = &value {
@@ -102,15 +105,16 @@ impl KeyAt<'_, '_, '_> {
         Ok(value.is_some())
     }
 
-    /// Moves the value and its deadline to another key, whose value it replaces.
+    /// Moves the value and its deadline to the key `to`, overwriting any value there.
     ///
     /// # Errors
-    /// Also if the key does not exist.
+    /// Fails if the source key does not exist or cannot be read.
     pub fn rename(&mut self, to: &[u8]) -> CommandResult {
         let cx = &mut *self.cx;
         let from = self.key;
-        // The elements of a large collection have the slot of its key. A key with another slot may get
-        // another shard by a split, so it gets copies of the elements.
+        // A large collection's elements are stored in the hash slot of its key. Renaming across
+        // slots must copy them, because a later split could put the two slots into different
+        // shards.
         let has_other_slot = cx.data().cluster.is_some() && Slot::of(from) != Slot::of(to);
         let value = cx.stored_value(from)?.ok_or(CommandError::NoSuchKey)?;
         let is_large = super::write::is_long(&value) || (has_other_slot && is_root(value.tag));
@@ -121,7 +125,8 @@ impl KeyAt<'_, '_, '_> {
                 }
                 false => value,
             };
-            // Checked first, as this may fail. Only the last record of a batch may be very large.
+            // Check the limits before writing anything. Only the last record of a batch may be very
+            // large.
             cx.limits().check_move(from, to, value.bytes.len())?;
             let value = if has_other_slot { value } else { cx.collections().detach(to, value)? };
             Change::rename(cx, from, to, &value).write(cx, |cx| {
@@ -133,7 +138,8 @@ impl KeyAt<'_, '_, '_> {
         })
     }
 
-    /// Moves the key to another database, unless it exists there. Returns whether it did.
+    /// Moves the key to another database unless it already exists there. Returns whether it was
+    /// moved.
     pub fn move_to(&mut self, database: Database) -> Result<bool, CommandError> {
         let cx = &mut *self.cx;
         let key = self.key;
@@ -141,7 +147,7 @@ impl KeyAt<'_, '_, '_> {
         if cx.in_database(database, |cx| cx.exists(key))? {
             return Ok(false);
         }
-        // Checked first, as in `rename`.
+        // Check the batch limits before writing anything, because the check may fail.
         cx.in_database(database, |cx| cx.limits().check_move(key, key, value.bytes.len()))?;
         cx.replacing_by_copy(super::write::is_long(&value), |cx| {
             let value = cx.collections().detach(key, value)?;
@@ -157,7 +163,8 @@ impl KeyAt<'_, '_, '_> {
         Ok(true)
     }
 
-    /// Copies the value and its deadline to a key of a database. Returns whether it did.
+    /// Copies the value and its deadline to the key `to` in `database`. Returns whether it was
+    /// copied.
     pub fn copy_to(
         &mut self,
         database: Database,
@@ -171,7 +178,8 @@ impl KeyAt<'_, '_, '_> {
             return Ok(false);
         }
         if is_module(value.tag) && is_root(value.tag) && changes::are_wanted(cx) {
-            // Replicas may get the whole value, and it is too late to change threads by then.
+            // Replicas may need the whole value, so declare its size now, while the command can
+            // still move to another thread.
             cx.work().expect_bytes(Header::of_root(&value.bytes).ok_or(MALFORMED)?.body_length)?;
         }
         let Some(value) = cx.collections().copy_of(from, value, to)? else { return Ok(false) };
@@ -182,7 +190,7 @@ impl KeyAt<'_, '_, '_> {
         Ok(true)
     }
 
-    /// The name of the encoding that Redis would choose for the value.
+    /// Returns the name of the encoding that Redis would use for the value.
     pub fn encoding(&mut self) -> Result<Option<&'static str>, CommandError> {
         let is_raw = |entry: EntryRef<'_>, length| {
             entry.tag == ValueTag::PLAIN && length > types::LONGEST_EMBEDDED
@@ -203,7 +211,7 @@ impl KeyAt<'_, '_, '_> {
         name.map(|name| name.ok_or(MALFORMED)).transpose()
     }
 
-    /// The length of the value in an RDB file, without its type.
+    /// Returns the length that the value would have in an RDB file, excluding its type byte.
     pub fn serialized_length(&mut self) -> Result<Option<usize>, CommandError> {
         self.cx.work().expect_value(self.key)?;
         let data = self.cx.data();
@@ -213,12 +221,13 @@ impl KeyAt<'_, '_, '_> {
         self.cx.collections().read_whole(self.key, length)?.transpose()
     }
 
-    /// The logarithmic counter of uses. Only known with an LFU policy.
+    /// Returns the key's logarithmic access counter, which is meaningful only under an LFU policy.
     pub fn frequency(&mut self) -> u8 {
         frequency(self.cx.keyspace().mark(self.key))
     }
 
-    /// The time since the last use. Only known with an LRU policy, and zero otherwise.
+    /// Returns the time since the key was last accessed, or zero if the eviction policy does not
+    /// track access times.
     pub fn idle_time(&mut self) -> Result<Option<Duration>, CommandError> {
         let uses = &self.cx.data().eviction.uses;
         let keyspace = self.cx.keyspace();
@@ -230,7 +239,7 @@ impl KeyAt<'_, '_, '_> {
     }
 }
 
-/// A packed value as a payload of `DUMP`.
+/// Serializes a packed value as a `DUMP` payload.
 fn dump(data: &Data, tag: ValueTag, value: &[u8]) -> Result<Vec<u8>, CommandError> {
     if tag == ValueTag::PLAIN {
         return Ok(rdb::encode_string(value));

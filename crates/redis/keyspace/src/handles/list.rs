@@ -1,4 +1,4 @@
-//! The list at a key.
+//! The handle through which commands read and modify a list.
 //!
 //! ```text
 //!  cx.list(key).push(End::Right, &items)?     reads and writes only what it needs, however long the list is
@@ -27,43 +27,44 @@ use crate::error::{CommandError, CommandResult};
 
 const OUT_OF_RANGE: CommandError = CommandError::text("ERR index out of range");
 
-/// The list at a key, which may not exist.
+/// A handle to the list at a key, which may not exist.
 ///
-/// All functions fail with `WRONGTYPE` if the key has a value of another type, or if the store cannot be
-/// read. If one that writes fails, nothing was written; for several writes, use
-/// [`write_together`](Context::write_together). Removing the last element removes the key and its deadline.
-/// A function without an `event` publishes that of the Redis command which does the same.
+/// All methods fail if the store cannot be read, or with `WRONGTYPE` if the key holds another type.
+/// A failed write has no effect; use [`write_together`](Context::write_together) to make several
+/// writes atomic. Removing the last item removes the key and its deadline. Methods without an
+/// `event` parameter publish the keyspace event of the equivalent Redis command.
 pub struct ListAt<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],
 }
 
-/// What [`ListAt::insert`] has done.
+/// The outcome of [`ListAt::insert`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Insertion {
     NoList,
     NoPivot,
-    /// The list has so many items now.
+    /// The item was inserted. Contains the new length of the list.
     Done(usize),
 }
 
-/// The keyspace event of items that were added at an end.
+/// Returns the keyspace event for pushing items onto the given end.
 fn pushed(end: End) -> Event {
     (KeyEvents::LIST, if end == End::Left { "lpush" } else { "rpush" })
 }
 
-/// The keyspace event of items that were removed from an end.
+/// Returns the keyspace event for popping items from the given end.
 fn popped(end: End) -> Event {
     (KeyEvents::LIST, if end == End::Left { "lpop" } else { "rpop" })
 }
 
 impl ListAt<'_, '_, '_> {
-    /// Number of items; 0 if the list does not exist.
+    /// Returns the number of items, or 0 if the list does not exist.
     pub fn len(&mut self) -> Result<usize, CommandError> {
         self.cx.collections().length::<List>(self.key, |packed| Items::of(packed).len())
     }
 
-    /// Replies with the items in a range. Negative numbers count from the end.
+    /// Replies with the items from `start` to `stop`, inclusive. Negative indexes count from the
+    /// end.
     pub fn show_range(&mut self, start: i64, stop: i64, reply: &mut Reply<'_>) -> CommandResult {
         let before = reply.buffer().len();
         let found = self.cx.collections().find_collection(self.key, ValueType::List, |entry| {
@@ -109,7 +110,7 @@ impl ListAt<'_, '_, '_> {
         Ok(())
     }
 
-    /// The indexes of the items that equal `wanted`.
+    /// Returns the indexes of the items that equal `wanted`.
     pub fn positions(
         &mut self,
         wanted: &[u8],
@@ -127,13 +128,13 @@ impl ListAt<'_, '_, '_> {
         }
     }
 
-    /// Adds items at an end, one after the other. Returns the new length.
+    /// Pushes `items` one by one onto the given end, and returns the new length of the list.
     pub fn push(&mut self, end: End, items: &[&[u8]]) -> Result<usize, CommandError> {
         let found = self.cx.collections().find_decoded::<List>(self.key)?;
         items::push(self.cx, self.key, found, end, items, pushed(end))
     }
 
-    /// As [`push`](ListAt::push), but returns 0 if the list does not exist.
+    /// Like [`push`](ListAt::push), but does nothing and returns 0 if the list does not exist.
     pub fn push_if_present(&mut self, end: End, items: &[&[u8]]) -> Result<usize, CommandError> {
         match self.cx.collections().find_decoded::<List>(self.key)? {
             Found::Missing => Ok(0),
@@ -141,8 +142,8 @@ impl ListAt<'_, '_, '_> {
         }
     }
 
-    /// Removes up to `count` items from an end. Returns them, the outermost first. `None` if the list does
-    /// not exist.
+    /// Pops up to `count` items from the given end and returns them, outermost first. Returns
+    /// `None` if the list does not exist.
     pub fn pop(&mut self, end: End, count: usize) -> Result<Option<Vec<Vec<u8>>>, CommandError> {
         match self.cx.collections().find_decoded::<List>(self.key)? {
             Found::Missing => Ok(None),
@@ -153,7 +154,7 @@ impl ListAt<'_, '_, '_> {
     /// Replaces the item at `index`.
     ///
     /// # Errors
-    /// Also if there is no such item.
+    /// Fails if the list does not exist or the index is out of range.
     pub fn replace_item(&mut self, index: i64, item: &[u8]) -> CommandResult {
         let cx = &mut *self.cx;
         let key = self.key;
@@ -177,7 +178,8 @@ impl ListAt<'_, '_, '_> {
         })
     }
 
-    /// Removes up to `most` items that equal `item`, beginning at an end. Returns how many there were.
+    /// Removes up to `most` items equal to `item`, searching from the given end. Returns the number
+    /// removed.
     pub fn remove(&mut self, item: &[u8], end: End, most: usize) -> Result<usize, CommandError> {
         let cx = &mut *self.cx;
         let key = self.key;
@@ -195,7 +197,7 @@ impl ListAt<'_, '_, '_> {
                 Found::Large(root) => {
                     let found = LargeList::of(cx, root).equal(item, end, most)?;
                     if found.is_empty() {
-                        // Nothing changes, which needs no room in the batch.
+                        // Nothing matched, so skip the check for room in the batch.
                         return Ok(0);
                     }
                     let items = found.iter().map(|it| (it.suffix(), item));
@@ -217,7 +219,8 @@ impl ListAt<'_, '_, '_> {
         })
     }
 
-    /// Removes all items outside of a range. Negative numbers count from the end.
+    /// Removes all items outside the inclusive range from `start` to `stop`. Negative indexes count
+    /// from the end.
     pub fn trim(&mut self, start: i64, stop: i64) -> CommandResult {
         let cx = &mut *self.cx;
         let key = self.key;
@@ -236,7 +239,7 @@ impl ListAt<'_, '_, '_> {
         })
     }
 
-    /// Inserts an item beside the first one that equals `pivot`.
+    /// Inserts `item` before or after the first item that equals `pivot`.
     pub fn insert(
         &mut self,
         side: End,
@@ -287,8 +290,8 @@ impl ListAt<'_, '_, '_> {
         Ok(Insertion::Done(value.count()))
     }
 
-    /// Moves items to the list at `target`, which may be the same. Returns them in the order in which they
-    /// are in the target now; none if there are too few.
+    /// Moves items to the list at `target`, which may be this same list. Returns them in their
+    /// order in the target, or nothing if the source has too few.
     pub fn move_to(
         &mut self,
         target: &[u8],
@@ -297,7 +300,7 @@ impl ListAt<'_, '_, '_> {
         transfer.run(self.cx, self.key, target)
     }
 
-    /// Replaces the value of the key, which may have any type.
+    /// Overwrites the key with `list`, regardless of the type that it held before.
     pub fn replace(&mut self, list: &List, event: &'static str) -> CommandResult {
         self.cx.collections().replace(self.key, list, (KeyEvents::LIST, event))
     }

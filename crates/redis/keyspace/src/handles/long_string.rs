@@ -1,7 +1,8 @@
-//! The records of a string that is divided into [`chunks`].
+//! Reads and writes a long string that is split into [`chunks`].
 //!
-//! The summary of the collection caches the length. So most commands find their chunks by key, and
-//! need neither a search for the last chunk nor the order of uncommitted changes.
+//! The string's length is cached in its collection summary. Most commands can therefore look up
+//! their chunks directly by key, without searching for the last chunk or sorting the uncommitted
+//! changes.
 
 use std::ops::Range;
 
@@ -14,15 +15,16 @@ use super::elements::Elements;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
-/// Number of chunks that are read by key, without a copy. A walk fetches more chunks together.
+/// Maximum number of chunks to read by individual zero-copy lookups. Longer ranges are fetched with
+/// a scan.
 const FEW: usize = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LongString {
     pub id: CollectionId,
-    /// Length in bytes.
+    /// The length of the string in bytes.
     pub length: usize,
-    /// The position in the key of the last chunk.
+    /// The position encoded in the key of the string's last chunk.
     last: usize,
 }
 
@@ -31,7 +33,7 @@ fn elements<'e, 'c, 's>(cx: &'e mut Context<'c, 's>, id: CollectionId) -> Elemen
 }
 
 impl LongString {
-    /// The string whose root the command has found and locked.
+    /// Opens a chunked string. The command must already have found and locked its root.
     pub fn open(cx: &mut Context<'_, '_>, id: CollectionId) -> Result<LongString, CommandError> {
         if let Some((last, length)) = elements(cx, id).cached_ends() {
             return Ok(LongString { id, length: length as usize, last: last as usize });
@@ -43,7 +45,8 @@ impl LongString {
         if string.has_fragments() {
             string.length = string.fragments(cx)?.0.len();
         }
-        // Many short strings would displace the summaries of collections.
+        // Do not cache single-chunk strings, because many of them would evict the summaries of
+        // collections.
         if cx.sees_uncommitted() && last > 0 {
             string.cache(cx)?;
         }
@@ -58,7 +61,8 @@ impl LongString {
         fragments::POSITIONS.contains(&self.last)
     }
 
-    /// All bytes of a string with fragments, and the range of each fragment.
+    /// Reads a string that is stored as fragments. Returns its contents and the byte range of each
+    /// fragment.
     pub fn fragments(
         self,
         cx: &mut Context<'_, '_>,
@@ -77,7 +81,8 @@ impl LongString {
         Ok((bytes, ranges))
     }
 
-    /// Calls `take` with the chunk at this position, and returns its length. `take` may be called twice.
+    /// Calls `take` with the chunk at `position`, and returns the chunk's length. `take` may be
+    /// called twice.
     fn read_chunk(
         self,
         cx: &mut Context<'_, '_>,
@@ -94,8 +99,9 @@ impl LongString {
         elements(cx, self.id).read(key, read)?.transpose()
     }
 
-    /// Calls `take` with each chunk in the units of `bytes`, in order, until it returns a result.
-    /// `take` also gets the position of the first byte of the chunk. Bytes in no chunk are zeros.
+    /// Calls `take` with each chunk and its byte offset, in order, until it returns a result.
+    /// Visits the chunks in the storage units that overlap `bytes`. Bytes not covered by any chunk
+    /// are zero.
     pub fn search<R>(
         self,
         cx: &mut Context<'_, '_>,
@@ -109,7 +115,7 @@ impl LongString {
             return Ok(take(&self.fragments(cx)?.0, 0));
         }
         let mut at = unit_of(bytes.start);
-        // An earlier chunk of the same extent may reach into the first unit.
+        // An earlier chunk in the same extent may overlap the start of the range.
         if !at.is_multiple_of(EXTENT)
             && let Some(chunk) =
                 elements(cx, self.id).neighbor(Part::Chunks, &suffix(at), End::Right)?
@@ -124,7 +130,7 @@ impl LongString {
         self.walk(cx, at..bytes.end, take)
     }
 
-    /// As [`search`](LongString::search), for the chunks that begin in `bytes`.
+    /// Like [`search`](LongString::search), but visits only the chunks that start within `bytes`.
     fn walk<R>(
         self,
         cx: &mut Context<'_, '_>,
@@ -150,8 +156,8 @@ impl LongString {
         Ok(None)
     }
 
-    /// As [`search`](LongString::search), for all these chunks, and faster for few. `take` may be
-    /// called twice for a chunk; the last call counts.
+    /// Like [`search`](LongString::search), but visits every chunk and is faster for short ranges.
+    /// If `take` is called twice for a chunk, the second call supersedes the first.
     pub fn each(
         self,
         cx: &mut Context<'_, '_>,
@@ -179,7 +185,7 @@ impl LongString {
         }
     }
 
-    /// Appends a part of the string to `into`.
+    /// Appends the given byte range of the string to `into`.
     pub fn copy(
         self,
         cx: &mut Context<'_, '_>,
@@ -199,7 +205,7 @@ impl LongString {
         Ok(())
     }
 
-    /// The bytes in this range, up to the end of the string.
+    /// Returns the given byte range, truncated to the length of the string.
     pub fn read(
         self,
         cx: &mut Context<'_, '_>,
@@ -212,7 +218,8 @@ impl LongString {
         self.copy(cx, &bytes, &mut read).map(|()| read)
     }
 
-    /// Writes chunks, after which the string has `length` bytes. The batch must have room.
+    /// Writes the changed chunks and records the string's new `length`. The caller must have
+    /// checked that they fit into the batch.
     pub fn write<'a>(
         self,
         cx: &mut Context<'_, '_>,

@@ -1,4 +1,9 @@
-//! The only door to the data: commands read and write keys with these functions.
+//! Typed handles through which commands read and write keys. Commands have no other access to the
+//! data.
+//!
+//! A small value is stored in one record, while a large one is split into a root record and many
+//! element records. A handle hides this difference, and also takes care of permissions, uncommitted
+//! writes, limits and notifications.
 //!
 //! ```text
 //!  cx.sorted_set(key).rank(member, direction)?     a handle for each type, which hides how a value is stored:
@@ -11,34 +16,34 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `string`, `list`, `hash`, `set`, `sorted_set`, `stream` | the handles |
-//! | `value` | the handle of module types |
-//! | `document` | the handle of JSON documents |
-//! | `key` | the handle of a key of any type: renames, moves and copies it; `restore` reads payloads |
-//! | `context` | `Context`: one call of a command, with the doors to all handles |
-//! | `write` | writes keys, and notifies clients |
-//! | `changes` | describes each change as commands of Redis, for replicas |
-//! | `opening` | the second check of keys |
-//! | `access`, `prefetch` | what consecutive commands share; loads their elements ahead |
-//! | `all_keys`, `uncommitted` | counts, lists and removes all keys; uncommitted writes of many keys |
-//! | `operands`, `sequence`, `draws` | several sets at once; elements in order; random elements that may repeat |
-//! | `batch_limits`, `work` | `cx.limits()`: what fits into a batch; `cx.work()`: what a worker may do |
-//! | `attempt` | runs a request without waiting for the disk, and takes it back after a miss |
-//! | `contained` | turns a panic of a command into an error, and takes its writes back |
-//! | `tally` | counts a request once, however often it runs |
-//! | `copies` | limits the memory of a command |
-//! | `distinct_keys` | the keys of a request without repetitions |
-//! | `waiting`, `awaited_keys` | what a command waits for |
+//! | `string`, `list`, `hash`, `set`, `sorted_set`, `stream` | handles for the core data types |
+//! | `value` | the handle for module types |
+//! | `document` | the handle for JSON documents |
+//! | `key`, `restore` | renaming, moving, copying and restoring a key of any type |
+//! | `context` | `Context`, which represents one command invocation and creates the handles |
+//! | `write` | writing keys and notifying clients |
+//! | `changes` | describing each change as Redis commands, for replicas |
+//! | `opening` | rechecking permissions when a key is opened |
+//! | `access`, `prefetch` | state shared by consecutive commands; prefetching their elements |
+//! | `all_keys`, `uncommitted` | counting, listing and removing all keys; their uncommitted writes |
+//! | `operands`, `sequence`, `draws` | multi-set operations; ordered iteration; sampling with replacement |
+//! | `batch_limits`, `work` | limits on the size of a batch and on the work done by a worker |
+//! | `attempt` | running a request without blocking on the disk, with rollback on a cache miss |
+//! | `contained` | turning a command's panic into an error and rolling back its writes |
+//! | `tally` | counting a request only once, even if it is restarted |
+//! | `copies` | limiting the memory that a command uses |
+//! | `distinct_keys` | deduplicating the keys of a request |
+//! | `waiting`, `awaited_keys` | the conditions that a blocked command waits for |
 //!
-//! Behind the handles:
+//! The handles are built on these modules:
 //!
 //! | module | contents |
 //! |---|---|
-//! | `collections`, `division` | `cx.collections()` finds out how a value is stored, and writes whole ones |
-//! | `selection`, `difference` | `cx.selections()`: the elements that a command needs, and those that it has changed |
-//! | `elements`, `ranked`, `known_ranks` | large collections, element by element |
-//! | `long_string`, `open_string` | long strings, chunk by chunk |
-//! | `detach` | divides a long value whose key gets another name or deadline |
+//! | `collections`, `division` | finding out how a value is stored, and writing whole values |
+//! | `selection`, `difference` | loading the elements that a command needs, and finding those it changed |
+//! | `elements`, `ranked`, `known_ranks` | element-level access to large collections |
+//! | `long_string`, `open_string` | chunk-level access to long strings |
+//! | `detach` | splitting a long value when its key is renamed or gets a new deadline |
 
 pub mod access;
 pub mod all_keys;

@@ -1,4 +1,4 @@
-//! Strings of which a command changes only a part.
+//! Partial updates to strings, such as those made by `SETBIT` and `SETRANGE`.
 //!
 //! ```text
 //!  SET key …          one record, however long it is
@@ -6,7 +6,8 @@
 //!                     longer: a root and chunks; later changes write single chunks
 //! ```
 //!
-//! The bytes that a command needs are loaded, changed and saved. So the same code works for all forms.
+//! A command loads the bytes that it needs, modifies them and saves them, so the same code works
+//! however the string is stored.
 
 use std::ops::Range;
 
@@ -27,10 +28,12 @@ use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::random::random;
 
-/// Maximum length of a record that one change creates from a short or missing string, in bytes.
+/// Maximum length in bytes to which one update can grow a short or missing string without splitting
+/// it into chunks.
 const LONGEST_CREATED: usize = 64 << 10;
-/// Maximum length of a string that a write inside it divides into units, in bytes. Further writes
-/// would soon split all its extents, and so write it a second time.
+/// Maximum length in bytes of a string that an in-place write splits directly into small units.
+/// With large extents, further writes would soon split them all, rewriting the string a second
+/// time.
 const LONGEST_IN_UNITS: usize = 1 << 20;
 /// Maximum number of chunks that a command writes on its worker.
 const CHUNKS_ON_WORKER: usize = 1024;
@@ -38,14 +41,16 @@ const CHUNKS_ON_WORKER: usize = 1024;
 #[derive(Debug)]
 pub(super) struct OpenString {
     content: Content,
-    /// The chunks or fragments that the change updates. `None` if it replaces the record of the key.
+    /// The stored chunks or fragments that this change updates, or `None` if it replaces the key's
+    /// record.
     stored: Option<LongString>,
     /// The length of the string in the store. `None` if the key does not exist.
     stored_length: Option<usize>,
-    /// The bytes of each stored fragment.
+    /// The byte range of each stored fragment.
     fragments: Vec<Range<usize>>,
     expires_at: Option<UnixMillis>,
-    /// The bytes that the command has written. `None` if the whole value describes the change.
+    /// The byte ranges that the command has written, or `None` if the change is replicated as a
+    /// whole value.
     written: Option<Vec<Range<usize>>>,
 }
 
@@ -53,7 +58,8 @@ pub(super) struct OpenString {
 enum Content {
     Whole(Vec<u8>),
     Divided(Chunks),
-    /// Bytes were inserted or removed. `old` has those of the stored fragments.
+    /// Bytes were inserted or removed, shifting the rest. `old` holds the contents of the stored
+    /// fragments.
     Shifted {
         old: Vec<u8>,
         new: Vec<u8>,
@@ -61,7 +67,7 @@ enum Content {
 }
 
 impl OpenString {
-    /// The string at `key`; an empty one if the key does not exist.
+    /// Opens the string at `key` for modification. A missing key is treated as an empty string.
     pub fn find(cx: &mut Context<'_, '_>, key: &[u8]) -> Result<OpenString, CommandError> {
         let found = cx.with_memory(|cx, memory| {
             cx.collections().find_collection(key, ValueType::String, |entry| copy(entry, memory))
@@ -108,7 +114,7 @@ impl OpenString {
         }
     }
 
-    /// Loads bytes that the command reads or overwrites.
+    /// Loads a byte range that the command is going to read or overwrite.
     pub fn load(&mut self, cx: &mut Context<'_, '_>, bytes: &Range<usize>) -> CommandResult {
         let (Content::Divided(chunks), Some(stored)) = (&mut self.content, self.stored) else {
             return Ok(());
@@ -116,7 +122,8 @@ impl OpenString {
         stored.each(cx, &chunks.missing(bytes), |chunk, first| chunks.insert(first, chunk))
     }
 
-    /// The bytes in this range, up to the end of the string. They must be loaded.
+    /// Returns the given byte range, truncated to the length of the string. The range must have
+    /// been loaded.
     pub fn read(&self, bytes: Range<usize>) -> Vec<u8> {
         match &self.content {
             Content::Whole(value) | Content::Shifted { new: value, .. } => {
@@ -126,14 +133,14 @@ impl OpenString {
         }
     }
 
-    /// Writes `bytes` from byte `at` on. If the string ends before `at`, zeros fill the gap. The bytes
-    /// that are overwritten must be loaded.
+    /// Writes `bytes` at offset `at`, padding with zeros if the string is shorter than that. The
+    /// overwritten range must have been loaded.
     pub fn write(&mut self, at: usize, bytes: &[u8]) {
         if let Some(written) = self.written.as_mut().filter(|_| !bytes.is_empty()) {
             written.push(at..at + bytes.len());
         }
         if let Content::Whole(value) = &self.content {
-            // Only a shift keeps fragments.
+            // Only `shift_to` preserves the fragment layout. Any other write replaces it.
             (self.stored, self.fragments) = (None, Vec::new());
             if self.stored_length > Some(LONGEST_REWRITTEN) || at + bytes.len() > LONGEST_CREATED {
                 let needs_units = at < value.len() && value.len() <= LONGEST_IN_UNITS;
@@ -149,7 +156,8 @@ impl OpenString {
         }
     }
 
-    /// Replaces all bytes by similar ones, of which many have another position.
+    /// Replaces the contents with a similar string in which many bytes have shifted to other
+    /// offsets.
     pub fn shift_to(&mut self, new: Vec<u8>) {
         let old = match &mut self.content {
             Content::Whole(old) | Content::Shifted { old, .. } => std::mem::take(old),
@@ -159,7 +167,7 @@ impl OpenString {
         (self.content, self.written) = (Content::Shifted { old, new }, None);
     }
 
-    /// Bytes of the chunks that were changed so far.
+    /// Returns the total size of the chunks modified so far, in bytes.
     pub fn changed_bytes(&self) -> usize {
         match &self.content {
             Content::Whole(_) | Content::Shifted { .. } => 0,
@@ -167,8 +175,8 @@ impl OpenString {
         }
     }
 
-    /// Writes the changes, and publishes `event`. The deadline of the key remains.
-    /// If it fails, nothing was written.
+    /// Writes the changes and publishes `event`, keeping the key's deadline. Nothing is written on
+    /// failure.
     pub fn save(self, cx: &mut Context<'_, '_>, key: &[u8], event: &'static str) -> CommandResult {
         let change = match &self.content {
             Content::Shifted { new: value, .. } => {
@@ -177,7 +185,8 @@ impl OpenString {
                 Change::whole(cx, key, Effect::Set { value, tag, expires_at })
             }
             _ => Change::partial(cx, key, |it| match &self.written {
-                // `SETRANGE` creates no empty string.
+                // `SETRANGE` cannot create an empty string, so that case is replicated as a whole
+                // value.
                 Some(written) if self.length() > 0 => {
                     for bytes in written {
                         it.set_range(bytes.start, &self.read(bytes.clone()));
@@ -205,7 +214,8 @@ impl OpenString {
                 self.store_chunks(cx, key, chunks.changed(), event)
             }
             Content::Divided(chunks) => {
-                // As one record the string may fit: the last record of a batch has a higher limit.
+                // The string may still fit as a single record, because the last record of a batch
+                // has a higher limit.
                 let length = chunks.length();
                 cx.charge_write(length)?;
                 self.load(cx, &(0..length))?;
@@ -214,7 +224,7 @@ impl OpenString {
         }
     }
 
-    /// Whether the batch can contain these chunks. Fails if the string is too long.
+    /// Returns whether the changed chunks fit into the batch. Fails if the string is too long.
     fn has_room<'a>(
         &self,
         cx: &mut Context<'_, '_>,
@@ -231,13 +241,14 @@ impl OpenString {
         // A string that was written before the store joined a cluster may exceed the limit. It can
         // still change, but not grow.
         let keeps_length = cx.data().cluster.is_some() && Some(length) <= self.stored_length;
-        // Only the changed chunks need room in the batch, so the length matters only if it is refused.
+        // Only the changed chunks need room in the batch, so pass the full length only when it
+        // should be rejected.
         cx.limits().check(key, if length > longest && !keeps_length { length } else { 0 })?;
         cx.work().expect_bytes(bytes)?;
         if count > CHUNKS_ON_WORKER {
             cx.work().expect_much()?;
         }
-        // Two more records: the root and the owner.
+        // Allow for two more records: the root and the owner record.
         cx.limits().has_room_for_elements(count + 2, bytes + 2 * key.len())
     }
 
@@ -270,7 +281,7 @@ pub(super) fn stage_string<'a>(
     Value { bytes: id.root().to_vec(), tag: ValueType::String.root_tag(), expires_at: None }
 }
 
-/// Adds chunks, which have these suffixes, to the open batch.
+/// Stages chunks in the open batch, each under the given key suffix.
 pub(super) fn stage_chunks<'a>(
     cx: &mut Context<'_, '_>,
     (id, part): (CollectionId, Part),
@@ -281,7 +292,7 @@ pub(super) fn stage_chunks<'a>(
     for (suffix, value) in chunks {
         state.stage_element(&id.key(part, &suffix), Some(value));
     }
-    // The number of chunks may have changed.
+    // Invalidate the cached summary, because the number of chunks may have changed.
     state.drop_summary(id);
     let batch = state.open_batch();
     cx.depend_on(batch);

@@ -1,12 +1,12 @@
-//! The second check of keys, where a command opens them.
+//! Checks key permissions a second time, when a command actually opens a key.
 //!
 //! ```text
 //!  request ─▶ which arguments are keys? ─▶ permissions ─▶ run ─▶ open(key) ─▶ the store
 //!             spec::keys                   acl::check              └ permissions again, no reserved key
 //! ```
 //!
-//! So a command that uses other keys than `spec::keys` has found can read and write none that its
-//! user could not.
+//! This is defense in depth: even if a command accesses keys that `spec::keys` did not report, it
+//! cannot read or write any that its user is not allowed to.
 
 use aryavarth_acl::Opening;
 use aryavarth_topology::reserved::is_reserved;
@@ -16,10 +16,10 @@ use crate::error::{CommandError, CommandResult, RESERVED};
 
 const NO_PERMISSION: CommandError = CommandError::text("NOPERM No permissions to access a key");
 
-/// Called before a command reads or writes a key.
+/// Checks that the command may access `key`. Called before every read or write.
 ///
 /// # Errors
-/// If the key is reserved, or the user has no permission for it.
+/// Fails if the key is reserved or the user lacks permission for it.
 #[inline(always)]
 pub(super) fn open(cx: &mut Context<'_, '_>, key: &[u8], opening: Opening) -> CommandResult {
     #[cfg(any(test, feature = "simulation"))]

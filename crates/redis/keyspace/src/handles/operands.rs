@@ -1,13 +1,14 @@
-//! The sets that a command combines: intersections, unions and differences.
+//! Computes intersections, unions and differences of sets.
 //!
 //! ```text
 //!  SINTER small large     the members of `small` one by one ─▶ is it in `large`?
 //!  SDIFF  large small     the members of `large` one by one ─▶ is it in `small`?
 //! ```
 //!
-//! A large set is not loaded: its members are looked up by name. So the time depends on the smallest
-//! set, or on the first one of a difference. If a set is searched more often than it has members, it
-//! is loaded after all. So a difference never takes much longer than reading all sets.
+//! Members of a large set are looked up by name instead of loading the set, so the cost depends on
+//! the smallest set of an intersection, or the first set of a difference. Once a set has been
+//! probed as many times as it has members, it is loaded after all, so that a difference never takes
+//! much longer than reading every set.
 
 use std::cmp::Reverse;
 use std::ops::ControlFlow;
@@ -23,11 +24,11 @@ use super::elements::{Elements, Root};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
-/// The sets of a command, in the order of its keys. Members of plain sets have a score of 1. A member that
-/// `visit` gets is charged, as the caller keeps it.
+/// The input sets of a command, in key order. Members of plain sets have a score of 1. Each member
+/// passed to `visit` counts towards the command's memory, because the caller keeps it.
 ///
-/// All functions fail if the store cannot be read; `visit` may have been called by then.
-/// [`open`](Operands::open) fails with `WRONGTYPE` if a value has none of the given types.
+/// All methods fail if the store cannot be read, possibly after `visit` has been called.
+/// [`open`](Operands::open) fails with `WRONGTYPE` if a value has none of the accepted types.
 pub struct Operands(Vec<Operand>);
 
 struct Operand {
@@ -42,13 +43,13 @@ enum Members {
     Scored(Table<f64>),
     Large {
         root: Root,
-        /// How often a member was looked up.
+        /// Number of lookups made in this set so far.
         searches: usize,
     },
 }
 
 impl Operands {
-    /// The sets at `keys`, all as of the same moment. A key that does not exist counts as an empty set.
+    /// Opens a consistent view of the sets at `keys`. A missing key is treated as an empty set.
     pub fn open<'k, const N: usize>(
         cx: &mut Context<'_, '_>,
         keys: impl IntoIterator<Item = &'k [u8]>,
@@ -59,15 +60,15 @@ impl Operands {
         operands.collect::<Result<Vec<Operand>, CommandError>>().map(Operands)
     }
 
-    /// The places of the sets, from the smallest to the largest.
+    /// Returns the indexes of the sets, ordered from smallest to largest.
     pub fn by_length(&self) -> Vec<usize> {
         let mut places: Vec<usize> = (0..self.0.len()).collect();
         places.sort_by_key(|place| self.0[*place].length);
         places
     }
 
-    /// Calls `visit` with each member that all sets have, and its scores in the order of the sets.
-    /// `most` is the number of members after which `visit` ends the search.
+    /// Calls `visit` with each member that is in every set, and its score in each of them. `most`
+    /// is the number of members after which `visit` will stop the search.
     pub fn intersect(
         mut self,
         cx: &mut Context<'_, '_>,
@@ -90,8 +91,8 @@ impl Operands {
         })
     }
 
-    /// Calls `visit` with each member of the first set that no other one has, and with its score. For
-    /// `most`, see [`intersect`](Operands::intersect).
+    /// Calls `visit` with each member, and its score, that is in the first set but in no other.
+    /// `most` is the same hint as in [`intersect`](Operands::intersect).
     pub fn subtract(
         mut self,
         cx: &mut Context<'_, '_>,
@@ -99,7 +100,8 @@ impl Operands {
         mut visit: impl FnMut(&[u8], f64) -> ControlFlow<()>,
     ) -> CommandResult {
         let Some((first, others)) = self.0.split_first_mut() else { return Ok(()) };
-        // The largest set has most members, so the others are searched less often.
+        // Probe the largest set first, because it is the most likely to contain the member and end
+        // the search.
         others.sort_by_key(|other| Reverse(other.length));
         std::mem::take(first).each(cx, most, |cx, member, score| {
             for other in &mut *others {
@@ -111,8 +113,8 @@ impl Operands {
         })
     }
 
-    /// Calls `visit` with the members of the set at `place`, which is empty afterwards. For `most`, see
-    /// [`intersect`](Operands::intersect).
+    /// Calls `visit` with each member of the set at index `place`, consuming that set. `most` is
+    /// the same hint as in [`intersect`](Operands::intersect).
     pub fn each(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -169,7 +171,7 @@ impl Operand {
         })
     }
 
-    /// The score of a member.
+    /// Returns the score of `member`, or `None` if it is not in the set.
     fn find(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -201,7 +203,8 @@ impl Operand {
         }
     }
 
-    /// Calls `visit` with each member and its score. For `most`, see [`Operands::intersect`].
+    /// Calls `visit` with each member and its score. `most` is the same hint as in
+    /// [`Operands::intersect`].
     fn each<'c, 's>(
         self,
         cx: &mut Context<'c, 's>,
@@ -226,7 +229,7 @@ impl Operand {
             Members::Large { root, .. }
                 if root.compact.is_some() && root.value_type == ValueType::Set =>
             {
-                // The result has the order of the operand.
+                // Load a compact set completely, so that the result preserves its member order.
                 let members = Members::Plain(cx.collections().gather(root)?);
                 return Operand { members, length: self.length }.each(cx, most, visit);
             }
@@ -246,15 +249,16 @@ impl Operand {
     }
 }
 
-/// The main part of sets and sorted sets.
+/// The part in which large sets and sorted sets store their members by name.
 const NAMES: MainParts = MainParts::only(Part::Names);
 
-/// The score of a member from the value of its record, which is empty in a plain set.
+/// Decodes a member's score from its stored value. Members of plain sets have an empty value and a
+/// score of 1.
 fn read_score(value: &[u8]) -> Option<f64> {
     if value.is_empty() { Some(1.0) } else { value.try_into().ok().map(unpack_score) }
 }
 
-/// Adds a member that `members` lacks.
+/// Adds a member to the table, which must not contain it yet.
 pub fn add(members: &mut Table<f64>, member: &[u8], score: f64) {
     let text = members.add_text(member);
     members.push(text, score);

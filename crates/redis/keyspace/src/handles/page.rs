@@ -1,37 +1,42 @@
-//! The pages of `HSCAN`, `SSCAN` and `ZSCAN`: runs of elements in the order of the hashes of their names.
+//! Pagination for `HSCAN`, `SSCAN` and `ZSCAN`. A page is a run of elements ordered by the hashes
+//! of their names.
 //!
-//! Elements with the same position are on the same page, because a cursor cannot distinguish them.
+//! Elements with the same scan position always share a page, because a cursor cannot distinguish
+//! them.
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The place of an element in a scan: the upper half of the hash by which a large collection is ordered.
+/// Returns an element's position in a scan, which is the upper 32 bits of the hash that orders a
+/// large collection.
 pub fn scan_position(name: &[u8]) -> u64 {
     xxh3_64(name) >> 32
 }
 
-/// How much of a collection one call returns.
+/// Whether a scan command returns a collection in one reply or in pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extent {
-    /// All of it, as Redis would store it in one piece.
+    /// The whole collection is returned at once, because Redis would use a compact encoding for it.
     Whole,
     Pages,
 }
 
-/// The first `count` elements from the position `cursor` on.
+/// A request for `count` elements, starting at the scan position `cursor`.
 #[derive(Clone, Copy, Debug)]
 pub struct PageRequest {
     pub cursor: u64,
-    /// At least 1.
+    /// Number of elements requested, which is at least 1.
     pub count: usize,
 }
 
 impl PageRequest {
-    /// Where the page begins among the elements of a large collection. `None` if that is past the end.
+    /// Returns the key suffix at which the page starts in a large collection, or `None` if the
+    /// cursor is past the end.
     pub(super) fn first_suffix(self) -> Option<[u8; 4]> {
         u32::try_from(self.cursor).ok().map(u32::to_be_bytes)
     }
 
-    /// The position of the first element after the page, which is never 0. `None` on the last page.
+    /// Returns the scan position of the first element after this page, which is never 0, or `None`
+    /// on the last page.
     pub fn next_cursor(self, names: impl Iterator<Item = impl AsRef<[u8]>>) -> Option<u64> {
         let positions = names.map(|name| scan_position(name.as_ref()));
         let mut positions: Vec<u64> = positions.filter(|it| *it >= self.cursor).collect();

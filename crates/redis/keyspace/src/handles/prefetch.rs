@@ -1,22 +1,26 @@
-//! Loads the elements that the requests of a pipeline name into the CPU cache.
+//! Prefetches the elements named by pipelined requests into the CPU cache.
 //!
-//! A search for an element waits for memory twice: for a leaf of the tree, and for the record. Here
-//! the searches of several requests wait at the same time. No reply depends on this.
+//! An element lookup stalls on memory twice, once for the index leaf and once for the record.
+//! Prefetching overlaps the stalls of several requests. It is purely an optimization and never
+//! affects a reply.
 
 use aryavarth::{EntryRef, Reader};
 use aryavarth_types::elements::{CollectionId, Part};
 
 use crate::handles::access::DataAccess;
 
-/// Longer names are not prefetched: their hash takes longer than the wait.
+/// Maximum length of an element name to prefetch. Hashing a longer name costs more than the cache
+/// miss.
 const LONGEST_NAME: usize = 256;
-/// Longer records are not read. A root is short, and the client may lack permission for the key.
+/// Maximum length of a record that is read in search of a root. Roots are short, and the client may
+/// not even have permission for the key.
 const LONGEST_ROOT: u64 = 512;
 
-/// A smaller index is in the CPU cache, so a second search would take longer than the wait.
+/// Minimum number of element records for prefetching to pay off. A smaller index already fits into
+/// the CPU cache.
 const FEWEST_RECORDS: u64 = 1 << 16;
 
-/// Prefetches elements, each given by the key of its collection and its name.
+/// Prefetches elements, given as pairs of a collection's key and an element name.
 pub fn elements<'a>(
     access: &mut DataAccess<'_>,
     named: impl Iterator<Item = (&'a [u8], &'a [u8])>,

@@ -1,4 +1,4 @@
-//! Gives the tests of commands access to the private parts of a `Context`.
+//! Gives command tests access to the internals of a `Context`.
 
 use std::ops::Range;
 
@@ -46,7 +46,7 @@ impl<'h, 'c, 's> Probe<'h, 'c, 's> {
         self.0.write(key, effect, &[])
     }
 
-    /// The large collection at `key`.
+    /// Returns the ID of the large collection at `key`.
     pub fn collection(&mut self, key: &[u8]) -> Result<CollectionId> {
         self.0
             .find(key, |entry| CollectionId::of_record(entry.tag, entry.value))?
@@ -54,7 +54,7 @@ impl<'h, 'c, 's> Probe<'h, 'c, 's> {
             .ok_or(SMALL)
     }
 
-    /// The items of a large list, read in one pass.
+    /// Returns a range of items from a large list, read in one pass.
     pub fn items(mut self, key: &[u8], places: Range<usize>, first: End) -> Result<Vec<Vec<u8>>> {
         let id = self.collection(key)?;
         let mut items = Vec::new();
@@ -65,7 +65,7 @@ impl<'h, 'c, 's> Probe<'h, 'c, 's> {
         Ok(items)
     }
 
-    /// The items of a large list, each found from its neighbor.
+    /// Returns the items of a large list by stepping from each item to its neighbor.
     pub fn neighbors(mut self, key: &[u8], first: End) -> Result<Vec<Vec<u8>>> {
         let id = self.collection(key)?;
         let mut list = Elements::of::<List>(self.0, id);
@@ -78,13 +78,14 @@ impl<'h, 'c, 's> Probe<'h, 'c, 's> {
         Ok(items)
     }
 
-    /// Reads `count` named elements of a large list, which has none.
+    /// Tries to read `count` named elements from a large list, which has none, to exercise the
+    /// error path.
     pub fn read_names(mut self, key: &[u8], count: u64) -> CommandResult {
         let id = self.collection(key)?;
         Elements::of::<List>(self.0, id).each_named(count, |_, _| ())
     }
 
-    /// Number of members that a large sorted set returns for these ranks.
+    /// Returns the number of members that a large sorted set yields for a range of ranks.
     pub fn count_members(self, key: &[u8], ranks: Range<usize>) -> Result<usize> {
         let Found::Large(root) = self.0.collections().find_decoded::<SortedSet>(key)? else {
             return Err(SMALL);
@@ -92,12 +93,12 @@ impl<'h, 'c, 's> Probe<'h, 'c, 's> {
         Ok(LargeSortedSet::of(self.0, root).members_at(ranks)?.len())
     }
 
-    /// The position of the item at one end of a large list.
+    /// Returns the stored position of the item at one end of a large list.
     pub fn position(self, key: &[u8], end: End) -> Result<u64> {
         position_of(&self.list(key)?.outer(end, 1)?[0])
     }
 
-    /// Removes the first items of a large list, and leaves its root as it is.
+    /// Simulates data loss by removing the first items of a large list without updating its root.
     pub fn lose_items(self, key: &[u8], count: usize) -> CommandResult {
         let mut list = self.list(key)?;
         let items = list.items(0..count, End::Left)?;

@@ -1,4 +1,4 @@
-//! Finds members of sorted sets by place, which is their rank from 0, in small and large sets.
+//! Rank queries on small and large sorted sets. Ranks start at 0.
 
 use std::ops::Range;
 
@@ -14,16 +14,17 @@ use super::elements::{Elements, Root};
 use crate::Context;
 use crate::error::CommandError;
 
-/// A sorted set that finds the places of members. All functions fail if the store cannot be read.
+/// A sorted set that can translate score and member ranges into ranks. All methods fail if the
+/// store cannot be read.
 pub trait Ranked {
-    /// Number of members.
+    /// Returns the number of members.
     fn count(&mut self) -> Result<usize, CommandError>;
 
-    /// The places of scores.
+    /// Returns the rank range of the members whose scores are in `interval`.
     fn places_of_scores(&mut self, interval: &Interval<f64>) -> Result<Range<usize>, CommandError>;
 
-    /// The places of members. All members must have the same score; otherwise the result is
-    /// unspecified, as in Redis.
+    /// Returns the rank range of the members in a lexicographic `interval`. As in Redis, the result
+    /// is unspecified unless all members have the same score.
     fn places_of_members(
         &mut self,
         interval: &Interval<&[u8]>,
@@ -47,7 +48,7 @@ impl Ranked for SortedSet {
     }
 }
 
-/// A sorted set whose members are elements.
+/// A sorted set whose members are stored as separate elements.
 pub(super) struct LargeSortedSet<'e, 'c, 's> {
     pub elements: Elements<'e, 'c, 's>,
 }
@@ -57,7 +58,7 @@ impl<'e, 'c, 's> LargeSortedSet<'e, 'c, 's> {
         LargeSortedSet { elements: Elements::of::<SortedSet>(cx, root.id) }
     }
 
-    /// The places of the members with these suffixes.
+    /// Returns the rank range of the members within a range of key suffixes.
     fn places(&mut self, suffixes: Option<Suffixes>) -> Result<Range<usize>, CommandError> {
         let Some((from, to)) = suffixes else { return Ok(0..0) };
         let start = self.elements.rank(Part::Scores, &from)? as usize;
@@ -68,7 +69,7 @@ impl<'e, 'c, 's> LargeSortedSet<'e, 'c, 's> {
         Ok(start..end.max(start))
     }
 
-    /// The place of a member, and its score.
+    /// Returns the rank and score of `member`, if it exists.
     pub fn place_of(&mut self, member: &[u8]) -> Result<Option<(usize, f64)>, CommandError> {
         let Some(score) = self.elements.get(Part::Names, &name_suffix(member))? else {
             return Ok(None);
@@ -78,7 +79,7 @@ impl<'e, 'c, 's> LargeSortedSet<'e, 'c, 's> {
         Ok(Some((place as usize, score)))
     }
 
-    /// The members at `places`, which must exist.
+    /// Returns the members in a range of ranks, which must be within bounds.
     pub fn members_at(&mut self, places: Range<usize>) -> Result<SortedSet, CommandError> {
         if places.is_empty() {
             return Ok(SortedSet::default());
@@ -92,7 +93,7 @@ impl<'e, 'c, 's> LargeSortedSet<'e, 'c, 's> {
         members.collect::<Option<_>>().ok_or(MALFORMED)
     }
 
-    /// The element of the member at `place`, which must exist, in [`Part::Scores`].
+    /// Returns the [`Part::Scores`] element at the given rank, which must be within bounds.
     pub fn member_at(&mut self, place: usize) -> Result<Element, CommandError> {
         let places = place..place + 1;
         let end = self.nearer_end(&(place..place + 1))?;
@@ -106,7 +107,8 @@ impl<'e, 'c, 's> LargeSortedSet<'e, 'c, 's> {
         Ok(if places.start > 0 && places.end == self.count()? { End::Right } else { End::Left })
     }
 
-    /// Caches the score that was read first from `end` on, if it is the least or the greatest.
+    /// Caches the score of `element`, the first one read from `end`, if it is the set's minimum or
+    /// maximum.
     fn note_outermost(
         &mut self,
         element: &Element,
@@ -123,21 +125,21 @@ impl<'e, 'c, 's> LargeSortedSet<'e, 'c, 's> {
     }
 }
 
-/// The suffix of the smallest possible member with a score above `score`.
+/// Returns the smallest possible key suffix for a score greater than `score`.
 fn above(score: f64) -> Vec<u8> {
-    // The bytes of the greatest score are less than the greatest number.
+    // This cannot overflow, because even the greatest score encodes to less than `u64::MAX`.
     (u64::from_be_bytes(pack_score(score)) + 1).to_be_bytes().to_vec()
 }
 
-/// A range of suffixes. The second one is excluded; `None` means that there is no end.
+/// A half-open range of key suffixes. The end is `None` if the range is unbounded.
 pub(crate) type Suffixes = (Vec<u8>, Option<Vec<u8>>);
 
-/// The suffixes of the members with these scores. `None` if there are none.
+/// Returns the range of key suffixes for the scores in `interval`, or `None` if it is empty.
 pub(crate) fn score_suffixes(interval: &Interval<f64>) -> Option<Suffixes> {
     suffixes(interval, |score| pack_score(score).to_vec(), above)
 }
 
-/// The suffixes in an interval. `None` if it is empty.
+/// Converts an interval into a range of key suffixes, or `None` if it is empty.
 fn suffixes<T: Copy>(
     interval: &Interval<T>,
     at: impl Fn(T) -> Vec<u8>,

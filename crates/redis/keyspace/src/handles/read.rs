@@ -1,4 +1,5 @@
-//! Reads keys: the part of [`Context`] that finds their uncommitted effects, or their records.
+//! The read methods of [`Context`], which look for a key first among the uncommitted writes and
+//! then in the store.
 
 use std::sync::atomic::Ordering;
 
@@ -18,11 +19,11 @@ use crate::eviction::Kept;
 use crate::handles::access::{DataAccess, KeyView, is_hidden};
 
 impl Context<'_, '_> {
-    /// Calls `take` with the entry of `key`. Returns `None` if there is no such key. `take` may be
-    /// called twice; the last result counts.
+    /// Calls `take` with the entry of `key`, or returns `None` if the key does not exist. If `take`
+    /// is called twice, its last result is returned.
     ///
     /// # Errors
-    /// If the record cannot be read, or `open` refuses the key.
+    /// Fails if the record cannot be read or access to the key is denied.
     #[inline]
     pub(super) fn read<R>(
         &mut self,
@@ -33,8 +34,8 @@ impl Context<'_, '_> {
         Ok(self.counted(key, answer))
     }
 
-    /// As [`read`](Context::read), but `take` may get only the first 32 bytes of the value. It also gets
-    /// the length of the whole value.
+    /// Like [`read`](Context::read), but `take` may receive only the first 32 bytes of the value,
+    /// along with its full length.
     pub(super) fn read_start<R>(
         &mut self,
         key: &[u8],
@@ -44,7 +45,8 @@ impl Context<'_, '_> {
         Ok(self.counted(key, answer))
     }
 
-    /// As [`look_up_start`](Context::look_up_start), for any part of the value. Only a result counts as a use of the key.
+    /// Like [`look_up_start`](Context::look_up_start), but for any part of the value. The key
+    /// counts as accessed only if `take` returns `Some`.
     pub(super) fn look_up_part<R>(
         &mut self,
         key: &[u8],
@@ -54,7 +56,7 @@ impl Context<'_, '_> {
         self.opened(key, |cx| Ok(cx.find_part(key, Some(part), take)?.flatten()))
     }
 
-    /// Counts a hit or a miss.
+    /// Records a keyspace hit or miss, and returns `answer` unchanged.
     #[inline]
     pub(super) fn counted<R>(&mut self, key: &[u8], answer: Option<R>) -> Option<R> {
         let is_counted = self.spec.flags.contains(Flags::READONLY) || self.spec.counts_hits;
@@ -63,7 +65,8 @@ impl Context<'_, '_> {
             if is_new {
                 self.access.lookups.count(&answer);
             }
-            // An earlier run of a script or a transaction has dropped its events.
+            // A restarted script or transaction must publish the miss again, because its earlier
+            // events were discarded.
             if answer.is_none()
                 && self.access.data.events().wants(KeyEvents::MISS)
                 && (is_new || self.mode == Mode::Transaction)
@@ -74,7 +77,7 @@ impl Context<'_, '_> {
         answer
     }
 
-    /// As [`read`](Context::read), without counting a hit or a miss.
+    /// Like [`read`](Context::read), but does not count a keyspace hit or miss.
     #[inline]
     pub(super) fn look_up<R>(
         &mut self,
@@ -84,7 +87,7 @@ impl Context<'_, '_> {
         self.opened(key, |cx| cx.find(key, take))
     }
 
-    /// As [`read_start`](Context::read_start), without counting a hit or a miss.
+    /// Like [`read_start`](Context::read_start), but does not count a keyspace hit or miss.
     pub(super) fn look_up_start<R>(
         &mut self,
         key: &[u8],
@@ -93,14 +96,15 @@ impl Context<'_, '_> {
         self.opened(key, |cx| cx.find_start(key, take))
     }
 
-    /// Checks the permission for a key before `find`, and notes its use afterwards.
+    /// Checks the permissions for `key`, runs `find`, and records the access for eviction.
     #[inline]
     fn opened<R>(
         &mut self,
         key: &[u8],
         find: impl FnOnce(&mut Self) -> Result<Option<R>, CommandError>,
     ) -> Result<Option<R>, CommandError> {
-        // A command can name many keys, and work long on each.
+        // Check for a disconnect on every key, because a command can name many keys and spend a
+        // long time on each.
         self.work().check_client()?;
         super::opening::open(self, key, Opening::Read)?;
         let answer = find(self)?;
@@ -113,7 +117,7 @@ impl Context<'_, '_> {
         Ok(answer)
     }
 
-    /// Notes that the key was used, so that others are evicted first.
+    /// Records an access to `key`, so that other keys are evicted before it.
     pub(super) fn note_use(&self, key: &[u8]) {
         let is_touch = self.spec.has(Properties::ALWAYS_TOUCHES);
         let is_silent = self.caller.flags.no_touch.load(Ordering::Relaxed) && !is_touch;
@@ -139,10 +143,11 @@ impl Context<'_, '_> {
         self.find_part(key, Some(ValuePart::Start), take)
     }
 
-    /// Looks up a key in the keyspaces of the command's [`KeyView`]. `part` is `None` for the whole value.
+    /// Looks up a key in the keyspaces of the command's [`KeyView`]. `part` is `None` to read the
+    /// whole value.
     ///
-    /// A key that is being moved is written to its database before it is removed from the staged twin. A lookup in the
-    /// opposite order therefore finds it at any time, without a lock.
+    /// A key that is being moved is written to its database before it is removed from the staged
+    /// database. Searching in the opposite order therefore always finds it, without a lock.
     #[inline(always)]
     fn find_part<R>(
         &mut self,
@@ -159,7 +164,7 @@ impl Context<'_, '_> {
         } else if view == KeyView::Staged {
             return Ok(None);
         }
-        // A loop, so that the lookup is inlined only once.
+        // This is written as a loop so that the lookup is inlined only once.
         loop {
             let found = self.find_in_selected(key, part, &mut take);
             if !std::mem::take(&mut reads_staged) {
@@ -210,7 +215,8 @@ impl Context<'_, '_> {
         }
         let mut longest = LARGE;
         loop {
-            // A lookup may fill the record cache, which has a budget of its own.
+            // A lookup may fill the record cache, which has its own budget, so do not charge that
+            // memory to the command.
             let exemption = Exemption::begin();
             let found = uncontained_read(|caller| {
                 let mut take = |entry: EntryRef<'_>, length| {
@@ -225,7 +231,8 @@ impl Context<'_, '_> {
                         })
                     }),
                     Some(snapshot) => {
-                        // The store then remembers the check, so that the next command can stay on its worker.
+                        // Also read the part from the live store, which remembers that it has
+                        // verified the record, so that the next command can stay on its worker.
                         part.map(|part| reader.read_part(key, part, |_, _| ()));
                         snapshot.read_entry(keyspace, key, |it| take(it, it.value.len()))
                     }
@@ -242,7 +249,8 @@ impl Context<'_, '_> {
         }
     }
 
-    /// The error for a record that cannot be read, at least on this thread. The node notes that.
+    /// Converts a failed read into a command error, and reports it to the cluster node. A record
+    /// that is merely too long for this thread restarts the request on another one.
     #[cold]
     pub(crate) fn unreadable(&self, error: aryavarth::Error) -> CommandError {
         if matches!(error, aryavarth::Error::LongRecord) {
@@ -254,18 +262,18 @@ impl Context<'_, '_> {
         error.into()
     }
 
-    /// Checks that the records of `keys` can be read, before the first of several writes that need
-    /// them. Otherwise a corrupt record could leave half of them done. Counts no hits and misses, and
-    /// needs no permission: the commands themselves check it.
+    /// Checks that the records of `keys` are readable before a series of writes, which a corrupt
+    /// record could otherwise leave half done. This counts no hits or misses, and leaves permission
+    /// checks to the commands themselves.
     ///
     /// # Errors
-    /// If a record cannot be read.
+    /// Fails if a record cannot be read.
     pub fn probe<'k>(&mut self, keys: impl IntoIterator<Item = &'k [u8]>) -> CommandResult {
         keys.into_iter().try_for_each(|key| self.find_start(key, |_, _| ()).map(drop))
     }
 
-    /// A copy of the value of `key`, which has any type. Of a large collection, this is only the
-    /// root, which can be moved to another key but not copied. See also
+    /// Returns a copy of the record stored at `key`, whatever its type. For a large collection this
+    /// is only the root, which may be moved to another key but not duplicated. See also
     /// [`whole_value`](crate::handles::collections::Collections::whole_value).
     pub(super) fn stored_value(&mut self, key: &[u8]) -> Result<Option<Value>, CommandError> {
         self.with_memory(|cx, memory| cx.read(key, |entry| copy(entry, memory)))?.transpose()
@@ -275,7 +283,8 @@ impl Context<'_, '_> {
         Ok(self.read_start(key, |_, _| ())?.is_some())
     }
 
-    /// The deadline of `key`: `None` if there is no such key, `Some(None)` if it never expires.
+    /// Returns the expiration time of `key`: `None` if the key does not exist, and `Some(None)` if
+    /// it never expires.
     pub fn expiry(&mut self, key: &[u8]) -> Result<Option<Option<UnixMillis>>, CommandError> {
         self.read_start(key, |entry, _| entry.expires_at)
     }

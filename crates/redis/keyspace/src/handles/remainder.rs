@@ -12,18 +12,19 @@ use crate::Data;
 
 /// Number of removed elements from which the remainder may be written instead of tombstones.
 pub(super) const MANY_REMOVALS: usize = 1000;
-/// Approximate size of the tombstone of an element, and of any such record without its value, in bytes.
+/// Approximate size of an element's tombstone in bytes, which is also the overhead of any element
+/// record.
 pub(super) const TOMBSTONE: usize = 56;
-/// Approximate bytes that an element needs in a block besides its content.
+/// Approximate overhead of an element within a block, in bytes.
 const IN_BLOCK: usize = 8;
 
-/// Whether the free space may be too small for a copy of some collection.
+/// Returns whether the free disk space might be too small for a copy of a collection.
 pub(super) fn is_space_short(data: &Data) -> bool {
     data.store.space().is_ok_and(|space| space.free / 2 < data.store.live_bytes())
 }
 
-/// Whether a copy of `kept` elements is smaller than the tombstones for `removed` ones, if a typical
-/// element has `size` bytes.
+/// Returns whether rewriting `kept` elements takes less space than tombstones for `removed`
+/// elements, given a typical element `size` in bytes.
 pub(super) fn is_smaller(kept: usize, removed: usize, size: usize) -> bool {
     let in_record = match size {
         ..=blocks::LONGEST_ITEM => blocks::LONGEST / (size + IN_BLOCK),

@@ -1,4 +1,4 @@
-//! Restores the value of a key from a payload: of Redis' `DUMP`, or of the command line.
+//! Restores a key from a payload produced by Redis's `DUMP` or by the command-line tool.
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth::{UnixMillis, ValueTag};
@@ -16,16 +16,16 @@ use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::memory::Charge;
 
-/// The length of an element in a payload, about.
+/// Approximate size of one element in a `DUMP` payload, in bytes.
 const BYTES_OF_ELEMENT: usize = 16;
 /// Maximum memory for a value that is unpacked on the worker, in bytes.
 const MAX_UNPACKED_ON_WORKER: usize = 1 << 20;
 
-/// The first byte of the payload of a string.
+/// The type byte with which the `DUMP` payload of a string begins.
 const STRING: u8 = 0;
 const RESTORE: Event = (KeyEvents::GENERIC, "restore");
 
-/// See [`KeyAt::restore`](super::key::KeyAt::restore).
+/// Restores `key` from a serialized payload. See [`KeyAt::restore`](super::key::KeyAt::restore).
 pub(super) fn restore(
     cx: &mut Context<'_, '_>,
     key: &[u8],
@@ -33,7 +33,7 @@ pub(super) fn restore(
     if_taken: IfTaken,
     deadline: impl FnOnce(Now) -> Result<Option<UnixMillis>, CommandError>,
 ) -> CommandResult {
-    // A long payload would delay the other clients of this thread.
+    // Move long payloads to another thread, so that they do not delay this worker's other clients.
     cx.work().expect_elements((payload.len() / BYTES_OF_ELEMENT) as u64)?;
     if if_taken == IfTaken::Keep && cx.exists(key)? {
         return Err(CommandError::text("BUSYKEY Target key name already exists."));
@@ -44,14 +44,16 @@ pub(super) fn restore(
     if let Some(text) = json::text_of(tag, &bytes) {
         check_loadable(cx, text.len())?;
     }
-    // An expired value removes the key, so a missing key needs no write.
+    // Restoring an already expired value only removes the key, so there is nothing to do if it does
+    // not exist.
     if expires_at.is_some_and(|at| at <= cx.now()) && !cx.exists(key)? {
         return Ok(());
     }
     cx.collections().put_whole(key, &Value { bytes, tag, expires_at }, RESTORE)
 }
 
-/// The value of a payload, as it is stored. The command line sends collections as they were stored.
+/// Converts a payload into the stored form of its value. Payloads from the command-line tool
+/// already use that form.
 fn unpack(
     cx: &mut Context<'_, '_>,
     payload: &[u8],
@@ -60,20 +62,21 @@ fn unpack(
     let unpacked = match sealed::open_value(payload) {
         None => decode(cx, payload, charge)?,
         Some(Err(_)) => return Err(CommandError::because(DumpError::VersionOrChecksum)),
-        // The elements of a large collection are not in the payload.
+        // A root record must be rejected, because the payload does not contain its elements.
         Some(Ok((tag, bytes))) => types::admit(tag, bytes).ok().map(|bytes| (tag, bytes)),
     };
     unpacked.ok_or_else(|| CommandError::because(DumpError::Format))
 }
 
-/// The value of a payload of Redis. A short payload can have many elements; then the command runs on
-/// another thread.
+/// Decodes a Redis `DUMP` payload. Even a short payload can expand to many elements, in which case
+/// the command moves to another thread.
 fn decode(
     cx: &mut Context<'_, '_>,
     payload: &[u8],
     charge: &mut Charge<'_>,
 ) -> Result<Option<(ValueTag, Vec<u8>)>, CommandError> {
-    // A collection grows beyond `max-value-length`, because each element is a record.
+    // `max-value-length` applies only to strings, because a collection can be split into many
+    // records.
     let longest = match payload.first() {
         Some(&STRING) => cx.data().config.hot().max_value_length(),
         _ => MAX_VALUE_LENGTH,
@@ -87,11 +90,13 @@ fn decode(
         });
         if decoded == Err(DumpError::Memory) && needed > most && most == MAX_UNPACKED_ON_WORKER {
             cx.work().expect_elements((needed / BYTES_OF_ELEMENT) as u64)?;
-            // The commands of a source or a file are not charged.
+            // Keep an explicit cap, because commands from a replication source or a file are exempt
+            // from the client memory budget.
             (most, needed) = ((cx.data().memory.for_input() as usize).max(most + 1), 0);
             continue;
         }
-        // The Redis that wrote the payload would read it.
+        // Report these as limits of this server, because the Redis that wrote the payload could
+        // read it.
         if let Err(error @ (DumpError::Memory | DumpError::Unsupported)) = &decoded {
             return Err(CommandError::because(error).into_limit());
         }

@@ -1,4 +1,5 @@
-//! Loads the elements of a collection that a command needs, and writes those that it has changed.
+//! Loads only the elements of a collection that a command needs, and writes back those that it
+//! changed.
 //!
 //! ```text
 //!  HSET key a 1 b 2
@@ -6,9 +7,9 @@
 //!    large collection   fields a and b      ─▶ change ─▶ the blocks of the fields that differ
 //! ```
 //!
-//! So a command is written once, as if the collection had only the elements that it needs. The most
-//! frequent commands, such as `SADD`, use [`NamedElements`]. These avoid the selection for a single
-//! name.
+//! The loaded subset, called a selection, behaves like an ordinary in-memory collection, so one
+//! implementation of a command serves both small and large values. The most frequent commands, such
+//! as `SADD`, use [`NamedElements`], which avoids building a selection for a single name.
 
 mod named;
 
@@ -33,23 +34,24 @@ use super::write::{DEL, Event};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
-/// The elements that a command needs. It may get others, too.
+/// Specifies which elements a command needs loaded. It may receive others as well.
 #[derive(Clone, Copy, Debug)]
 pub enum Needed<'n> {
     All,
     /// The elements with these names.
     Named(&'n [&'n [u8]]),
-    /// This number of different elements, chosen at random.
+    /// The given number of distinct elements, chosen at random.
     Random(usize),
 }
 
-/// Elements of a collection that a command may change.
+/// The loaded subset of a collection, which a command can modify and then save.
 #[derive(Debug, Default)]
 pub struct Selection<C> {
     pub value: C,
     /// The deadline of the key.
     pub expires_at: Option<UnixMillis>,
-    /// `None` if the collection is small or missing.
+    /// The original state of the selected elements, or `None` if the collection is small or
+    /// missing.
     large: Option<Before>,
 }
 
@@ -61,7 +63,7 @@ struct Before {
 }
 
 impl Before {
-    /// The names of the elements.
+    /// Returns the names of the selected elements.
     fn names<C: Named>(&self) -> Vec<&[u8]> {
         let main = self.elements.iter().filter(|((part, _), _)| [C::MAIN, C::LAST].contains(part));
         main.map(|((_, suffix), _)| name(suffix)).collect()
@@ -69,19 +71,20 @@ impl Before {
 }
 
 impl<C: Named> Selection<C> {
-    /// Elements of a large collection.
+    /// Wraps elements loaded from a large collection, remembering their original state.
     fn of_large(root: Root, value: C) -> Result<Selection<C>, CommandError> {
         let elements = scatter(&value).ok_or(MALFORMED)?;
         let large = Some(Before { root, elements });
         Ok(Selection { value, expires_at: root.expires_at, large })
     }
 
-    /// Whether the key does not exist.
+    /// Returns whether the collection's key does not exist.
     pub fn is_missing(&self) -> bool {
         self.large.is_none() && self.value.is_empty()
     }
 
-    /// Length of a value whose record needs as much room in a batch as the changes.
+    /// Returns the length of a single value that would take as much room in a batch as the pending
+    /// changes.
     pub fn written_length(&self) -> usize {
         if let Some(before) = &self.large
             && let Some(new) = scatter(&self.value)
@@ -103,7 +106,7 @@ pub(crate) struct Selections<'h, 'c, 's> {
 }
 
 impl Selections<'_, '_, '_> {
-    /// The needed elements of a large collection.
+    /// Loads the needed elements of a large collection.
     pub(in crate::handles) fn gather<C: Named>(
         &mut self,
         root: Root,
@@ -125,8 +128,8 @@ impl Selections<'_, '_, '_> {
         }
     }
 
-    /// The needed elements of the collection at `key`. An empty selection if the key does not
-    /// exist.
+    /// Loads the needed elements of the collection at `key`. The selection is empty if the key does
+    /// not exist.
     pub(in crate::handles) fn select<C: Named>(
         &mut self,
         key: &[u8],
@@ -141,7 +144,7 @@ impl Selections<'_, '_, '_> {
         }
     }
 
-    /// As [`select`](Selections::select), for commands that change nothing.
+    /// Like [`select`](Selections::select), but for read-only commands.
     pub(in crate::handles) fn read_selection<C: Named>(
         &mut self,
         key: &[u8],
@@ -154,9 +157,8 @@ impl Selections<'_, '_, '_> {
         }
     }
 
-    /// Calls `take` with the content of the element `name` of the collection at `key`, see
-    /// [`Named::find_packed`]: `None` if it does not exist. `take` may be called twice; the last
-    /// result counts.
+    /// Calls `take` with the content of the element `name`, or with `None` if it does not exist
+    /// (see [`Named::find_packed`]). If `take` is called twice, its last result is returned.
     pub(in crate::handles) fn named_element<C: Named, R>(
         &mut self,
         key: &[u8],
@@ -182,8 +184,8 @@ impl Selections<'_, '_, '_> {
         Ok(take(Some(content).filter(|_| deadline > now)))
     }
 
-    /// Calls `take` with a packed collection that contains the needed elements of the collection at
-    /// `key`. `None` if the key does not exist. `take` may be called twice; the last result counts.
+    /// Calls `take` with the needed elements in packed form, or returns `None` if `key` does not
+    /// exist. If `take` is called twice, its last result is returned.
     pub(in crate::handles) fn packed_selection<C: Named, R>(
         &mut self,
         key: &[u8],
@@ -201,8 +203,8 @@ impl Selections<'_, '_, '_> {
         }
     }
 
-    /// Calls `take` with a packed collection for one call of `HSCAN`, `SSCAN` or `ZSCAN`. Of a large
-    /// collection, it has only the elements that the request needs.
+    /// Calls `take` with the packed elements for one page of `HSCAN`, `SSCAN` or `ZSCAN`. Only the
+    /// elements that the page needs are loaded from a large collection.
     pub(in crate::handles) fn packed_page<C: Named, R>(
         &mut self,
         key: &[u8],
@@ -226,8 +228,8 @@ impl Selections<'_, '_, '_> {
         }
     }
 
-    /// The members of the sorted set at `key` at the places that `places` returns. Also returns their
-    /// places in the selection.
+    /// Loads the members of a sorted set in the rank range that the closure computes. Also returns
+    /// their index range within the selection.
     pub(in crate::handles) fn select_places(
         &mut self,
         key: &[u8],
@@ -237,7 +239,8 @@ impl Selections<'_, '_, '_> {
         self.select_found(found, places)
     }
 
-    /// The first half of [`select_places`](Selections::select_places): reads no members of a large set.
+    /// Looks up a sorted set and computes a rank range, without loading the members of a large set.
+    /// This is the first half of [`select_places`](Selections::select_places).
     pub(in crate::handles) fn find_places(
         &mut self,
         key: &[u8],
@@ -252,7 +255,8 @@ impl Selections<'_, '_, '_> {
         Ok((found, places?))
     }
 
-    /// The second half.
+    /// Loads a rank range from a sorted set that has already been looked up. Also returns the
+    /// range's indexes within the selection.
     pub(in crate::handles) fn select_found(
         &mut self,
         found: Found<Stored<SortedSet>>,
@@ -270,8 +274,8 @@ impl Selections<'_, '_, '_> {
         })
     }
 
-    /// Writes the changes of a selection, which `change` describes, and publishes `event`. If the
-    /// collection becomes empty, removes the key, which also publishes `del`.
+    /// Writes a modified selection, replicates it as `change`, and publishes `event`. If the
+    /// collection becomes empty, the key is removed and `del` is published as well.
     pub(in crate::handles) fn save<C: Named>(
         &mut self,
         key: &[u8],
@@ -301,14 +305,15 @@ impl Selections<'_, '_, '_> {
             cx.collections().store(key, &whole, *expires_at, event)
         };
         let Some(new) = scatter(value) else {
-            // It must be one record now, for example because a name is too long.
+            // The collection must now be stored as a single record, for example because a name is
+            // too long.
             return rewrite(self.cx);
         };
         let difference = Difference::of_lists(old, &new);
         if new.is_empty() && old.len() > MANY_REMOVALS {
             let selected = before.names::<C>().len() as u64;
             if selected == Elements::of::<C>(self.cx, id).stored_len()? {
-                // The elements are removed in the background.
+                // Remove only the key, and leave its elements to the background sweep.
                 self.cx.remove_noting(key, &[event, DEL]);
                 return Ok(());
             }
@@ -321,8 +326,8 @@ impl Selections<'_, '_, '_> {
         self.save_difference::<C>(key, root, difference, event)
     }
 
-    /// Whether the rest of the collection should be written instead of a difference with many
-    /// removals, because disk space is short.
+    /// Returns whether disk space is low and rewriting the remaining elements takes less of it than
+    /// writing the many removals in `difference`.
     fn prefers_remainder<C: Named>(
         &mut self,
         Before { root, elements }: &Before,
@@ -340,7 +345,8 @@ impl Selections<'_, '_, '_> {
         Ok(remainder::is_smaller(length.saturating_sub(removed), removed, bytes / elements.len()))
     }
 
-    /// Whether a difference can be written. Otherwise the whole collection must be.
+    /// Returns whether `difference` can be written incrementally, instead of rewriting the whole
+    /// collection.
     fn can_save(
         &mut self,
         key: &[u8],
@@ -351,7 +357,7 @@ impl Selections<'_, '_, '_> {
             && self.has_room_for_difference(key, root.id, difference)?)
     }
 
-    /// Writes the changed elements, and the root if that changes, too. Publishes `event`.
+    /// Writes the changed elements, updates the root record if necessary, and publishes `event`.
     fn save_difference<C: Named>(
         &mut self,
         key: &[u8],

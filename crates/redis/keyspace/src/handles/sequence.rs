@@ -1,4 +1,4 @@
-//! The elements of lists, sets and sorted sets, in their own order.
+//! Reads the elements of a list, set or sorted set in their natural order.
 
 use std::ops::Range;
 
@@ -14,10 +14,11 @@ use super::elements::Elements;
 use crate::Context;
 use crate::error::CommandError;
 
-/// The type of the value at `key`, and its elements. An empty list if the key does not exist.
+/// Returns the type and the elements of the list, set or sorted set at `key`. A missing key is
+/// treated as an empty list.
 ///
 /// # Errors
-/// `WRONGTYPE` if the value has another type, or if the store cannot be read.
+/// Fails if the store cannot be read, or with `WRONGTYPE` if the key holds another type.
 pub fn elements(
     cx: &mut Context<'_, '_>,
     key: &[u8],
@@ -39,8 +40,9 @@ pub fn elements(
     found.unwrap_or(Ok((ValueType::List, Vec::new())))
 }
 
-/// Elements of a large list or sorted set, beginning at an end: those at `places`, which gets the length.
-/// Reads only these. `None` if there is no such list or set.
+/// Reads only a range of a large list or sorted set. `places` maps the collection's length to the
+/// wanted indexes, counted from the end `first`. Returns `None` if the key holds no such
+/// collection.
 pub fn elements_at(
     cx: &mut Context<'_, '_>,
     key: &[u8],

@@ -1,4 +1,4 @@
-//! The set at a key.
+//! The handle through which commands read and modify a set.
 
 use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::KeyEvents;
@@ -16,19 +16,19 @@ use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::random::generator;
 
-/// The set at a key, which may not exist.
+/// A handle to the set at a key, which may not exist.
 ///
-/// All functions fail with `WRONGTYPE` if the key has a value of another type, or if the store cannot be
-/// read. If one that writes fails, nothing was written; for several writes, use
-/// [`write_together`](Context::write_together). Removing the last element removes the key and its deadline.
-/// A function without an `event` publishes that of the Redis command which does the same.
+/// All methods fail if the store cannot be read, or with `WRONGTYPE` if the key holds another type.
+/// A failed write has no effect; use [`write_together`](Context::write_together) to make several
+/// writes atomic. Removing the last member removes the key and its deadline. Methods without an
+/// `event` parameter publish the keyspace event of the equivalent Redis command.
 pub struct SetAt<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],
 }
 
 impl SetAt<'_, '_, '_> {
-    /// Number of members; 0 if the set does not exist.
+    /// Returns the number of members, or 0 if the set does not exist.
     pub fn len(&mut self) -> Result<usize, CommandError> {
         self.cx.collections().length::<Set>(self.key, |packed| Members::of(packed).len())
     }
@@ -65,7 +65,7 @@ impl SetAt<'_, '_, '_> {
         Ok(())
     }
 
-    /// Calls `show` with members of the set, among them the needed ones that exist.
+    /// Calls `show` with a subset of the set that includes every existing member in `needed`.
     pub fn view(
         &mut self,
         needed: Needed<'_>,
@@ -84,8 +84,8 @@ impl SetAt<'_, '_, '_> {
         Ok(())
     }
 
-    /// Calls `take` with at least the elements that one call of `SSCAN` needs. It may be called twice;
-    /// the last result counts. `None` if the key does not exist.
+    /// Calls `take` with at least the members needed for one `SSCAN` page, or returns `None` if the
+    /// key does not exist. If `take` is called twice, its last result is returned.
     pub fn page<R>(
         &mut self,
         request: PageRequest,
@@ -99,12 +99,12 @@ impl SetAt<'_, '_, '_> {
         self.cx.selections().packed_page::<Set, _>(self.key, request, take)
     }
 
-    /// Draws `count` members, which may repeat.
+    /// Samples `count` random members with replacement.
     pub fn draw(&mut self, count: usize) -> Result<(Set, Draws), CommandError> {
         Draws::of(self.cx, self.key, count)
     }
 
-    /// Adds members. Returns the number of new ones.
+    /// Adds `members` to the set, and returns how many of them are new.
     pub fn add(&mut self, members: Args<'_>) -> Result<usize, CommandError> {
         let mut stored = self.cx.selections().select_named::<Set>(self.key, members.iter())?;
         let added = members.iter().filter(|member| stored.add(member)).count();
@@ -115,7 +115,7 @@ impl SetAt<'_, '_, '_> {
         Ok(added)
     }
 
-    /// Removes members. Returns how many there were.
+    /// Removes `members` from the set, and returns how many of them existed.
     pub fn remove(&mut self, members: Args<'_>) -> Result<usize, CommandError> {
         let mut stored = self.cx.selections().select_named::<Set>(self.key, members.iter())?;
         let removed = stored.remove(members.iter());
@@ -141,7 +141,7 @@ impl SetAt<'_, '_, '_> {
         Ok(members)
     }
 
-    /// Moves a member to the set at `target`. Returns whether this set had it.
+    /// Moves `member` to the set at `target`, and returns whether this set contained it.
     pub fn move_to(&mut self, target: &[u8], member: &[u8]) -> Result<bool, CommandError> {
         let cx = &mut *self.cx;
         let source = self.key;
@@ -171,7 +171,7 @@ impl SetAt<'_, '_, '_> {
         Ok(true)
     }
 
-    /// Replaces the value of the key, which may have any type.
+    /// Overwrites the key with `set`, regardless of the type that it held before.
     pub fn replace(&mut self, set: &Set, event: &'static str) -> CommandResult {
         self.cx.collections().replace(self.key, set, (KeyEvents::SET, event))
     }

@@ -1,4 +1,5 @@
-//! The sorted set at a key. [`Points`] reads one whose scores are places on the earth.
+//! The handle through which commands read and modify a sorted set. [`Points`] reads a set whose
+//! scores encode geographic coordinates.
 
 mod area;
 mod moves;
@@ -25,12 +26,12 @@ use super::selection::Needed;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
-/// The sorted set at a key, which may not exist.
+/// A handle to the sorted set at a key, which may not exist.
 ///
-/// All functions fail with `WRONGTYPE` if the key has a value of another type, or if the store cannot be
-/// read. If one that writes fails, nothing was written; for several writes, use
-/// [`write_together`](Context::write_together). Removing the last element removes the key and its deadline.
-/// A function without an `event` publishes that of the Redis command which does the same.
+/// All methods fail if the store cannot be read, or with `WRONGTYPE` if the key holds another type.
+/// A failed write has no effect; use [`write_together`](Context::write_together) to make several
+/// writes atomic. Removing the last member removes the key and its deadline. Methods without an
+/// `event` parameter publish the keyspace event of the equivalent Redis command.
 pub struct SortedSetAt<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],
@@ -39,14 +40,14 @@ pub struct SortedSetAt<'h, 'c, 's> {
 /// A member with its score.
 pub type Scored = (Vec<u8>, f64);
 
-/// Which members are removed.
+/// Selects the members to remove from a sorted set, either by name or by range.
 #[derive(Clone, Copy)]
 pub enum Members<'a> {
     Named(Args<'a>),
     In(Span<'a>),
 }
 
-/// The members with the lowest or the highest scores.
+/// One end of a sorted set: either the lowest or the highest scores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
     Min,
@@ -54,7 +55,7 @@ pub enum End {
 }
 
 impl End {
-    /// The places of up to `count` members at this end of a set with `length` members.
+    /// Returns the rank range of up to `count` members at this end of a set of `length` members.
     fn places(self, count: usize, length: usize) -> Range<usize> {
         let count = count.min(length);
         match self {
@@ -63,7 +64,7 @@ impl End {
         }
     }
 
-    /// The keyspace event for a set that loses members at this end.
+    /// Returns the keyspace event for popping members from this end.
     fn event(self) -> &'static str {
         match self {
             End::Min => "zpopmin",
@@ -72,9 +73,9 @@ impl End {
     }
 }
 
-/// Reads.
+/// Methods that read a sorted set.
 impl SortedSetAt<'_, '_, '_> {
-    /// Number of members; 0 if the set does not exist.
+    /// Returns the number of members, or 0 if the set does not exist.
     pub fn len(&mut self) -> Result<usize, CommandError> {
         self.cx.collections().length::<SortedSet>(self.key, |packed| Entries::of(packed).len())
     }
@@ -87,12 +88,12 @@ impl SortedSetAt<'_, '_, '_> {
         score.map_err(|_| MALFORMED)
     }
 
-    /// A copy of the needed members that exist. It may have other members, too.
+    /// Returns a copy of part of the set that includes every existing member in `needed`.
     pub fn view(&mut self, needed: Needed<'_>) -> Result<SortedSet, CommandError> {
         self.cx.selections().read_selection(self.key, needed)
     }
 
-    /// The rank of a member, from 0, and its score.
+    /// Returns the zero-based rank and the score of `member`.
     pub fn rank(
         &mut self,
         member: &[u8],
@@ -115,12 +116,12 @@ impl SortedSetAt<'_, '_, '_> {
         };
         Ok(found.map(|(rank, score)| match direction {
             Direction::Forward => (rank, score),
-            // A set that is being restored may lack elements.
+            // Saturate, because a set that is being restored may still be missing elements.
             Direction::Reverse => (length.saturating_sub(rank + 1), score),
         }))
     }
 
-    /// Number of members in a span.
+    /// Returns the number of members within `span`.
     pub fn count(&mut self, span: &Span<'_>) -> Result<usize, CommandError> {
         let found =
             self.cx.collections().find_collection(self.key, ValueType::SortedSet, |entry| {
@@ -142,7 +143,8 @@ impl SortedSetAt<'_, '_, '_> {
         }
     }
 
-    /// Replies with members. `header` begins a reply for a number of members, and `show` adds one.
+    /// Replies with the members in `slice`. `header` starts the reply given the member count, and
+    /// `show` writes each member.
     pub fn show(
         &mut self,
         slice: &Slice<'_>,
@@ -180,20 +182,20 @@ impl SortedSetAt<'_, '_, '_> {
         Ok(())
     }
 
-    /// A copy of some members.
+    /// Returns a copy of the members selected by `slice`.
     pub fn slice(&mut self, slice: &Slice<'_>) -> Result<SortedSet, CommandError> {
         let (set, places) =
             self.cx.selections().select_places(self.key, |set| slice.places(set))?;
         Ok(set.value.slice(places).collect())
     }
 
-    /// Draws `count` members, which may repeat.
+    /// Samples `count` random members with replacement.
     pub fn draw(&mut self, count: usize) -> Result<(SortedSet, Draws), CommandError> {
         Draws::of(self.cx, self.key, count)
     }
 
-    /// Calls `take` with at least the elements that one call of `ZSCAN` needs. It may be called twice;
-    /// the last result counts. `None` if the key does not exist.
+    /// Calls `take` with at least the members needed for one `ZSCAN` page, or returns `None` if the
+    /// key does not exist. If `take` is called twice, its last result is returned.
     pub fn page<R>(
         &mut self,
         request: PageRequest,
@@ -208,9 +210,9 @@ impl SortedSetAt<'_, '_, '_> {
     }
 }
 
-/// Writes.
+/// Methods that modify a sorted set.
 impl SortedSetAt<'_, '_, '_> {
-    /// Gives members scores, if the condition holds.
+    /// Adds members or updates their scores, subject to `condition`.
     pub fn add(
         &mut self,
         members: &[(&[u8], f64)],
@@ -234,11 +236,11 @@ impl SortedSetAt<'_, '_, '_> {
         Ok(changes)
     }
 
-    /// Adds `by` to the score of a member, and returns the new score. `None` if the condition does not
+    /// Adds `by` to a member's score and returns the new score, or `None` if `condition` does not
     /// hold.
     ///
     /// # Errors
-    /// Also if the new score is not a number.
+    /// Fails if the new score would be NaN.
     pub fn increment(
         &mut self,
         member: &[u8],
@@ -257,7 +259,7 @@ impl SortedSetAt<'_, '_, '_> {
         Ok(Some(score))
     }
 
-    /// Removes members. Returns how many there were.
+    /// Removes the selected members, and returns how many were removed.
     pub fn remove(&mut self, members: Members<'_>) -> Result<usize, CommandError> {
         match members {
             Members::Named(names) => self.remove_named(names),
@@ -286,8 +288,8 @@ impl SortedSetAt<'_, '_, '_> {
         self.remove_places(|set| span.places(set), event, |_, _| ())
     }
 
-    /// Removes up to `count` members from an end. Returns them, the outermost first. `None` if the set
-    /// does not exist.
+    /// Pops up to `count` members from the given end and returns them, outermost first. Returns
+    /// `None` if the set does not exist.
     pub fn pop(&mut self, end: End, count: usize) -> Result<Option<Vec<Scored>>, CommandError> {
         let mut length = 0;
         let mut members = Vec::new();
@@ -304,7 +306,8 @@ impl SortedSetAt<'_, '_, '_> {
         Ok((length > 0).then_some(members))
     }
 
-    /// Removes members, and passes them to `show` in ascending order. Returns their number.
+    /// Removes the members in a rank range, passing them to `show` in ascending order. Returns the
+    /// number removed.
     fn remove_places(
         &mut self,
         places: impl FnOnce(&mut dyn Ranked) -> Result<Range<usize>, CommandError>,
@@ -319,7 +322,8 @@ impl SortedSetAt<'_, '_, '_> {
             return Ok(0);
         }
         if let (&Found::Large(root), 1) = (&found, places.len()) {
-            // A queue pops one member, which takes less time without a selection.
+            // Fast path for popping a single member, which is common when the set is used as a
+            // queue.
             let element = LargeSortedSet::of(cx, root).member_at(places.start)?;
             let (score, member) = score_and_member(element.suffix()).ok_or(MALFORMED)?;
             show(member, score);
@@ -341,7 +345,7 @@ impl SortedSetAt<'_, '_, '_> {
         cx.selections().save(key, &stored, change, event).map(|()| places.len())
     }
 
-    /// Replaces the value of the key, which may have any type.
+    /// Overwrites the key with `set`, regardless of the type that it held before.
     pub fn replace(&mut self, set: &SortedSet, event: &'static str) -> CommandResult {
         self.cx.collections().replace(self.key, set, (KeyEvents::SORTED_SET, event))
     }

@@ -1,4 +1,4 @@
-//! The size of a key, as `maxmemory` counts it.
+//! Computes the size of a key as it counts towards `maxmemory`.
 
 use aryavarth_types::elements::CollectionId;
 use aryavarth_types::footprint::{self, Measured};
@@ -9,8 +9,8 @@ use super::elements::Elements;
 use crate::Context;
 use crate::error::CommandError;
 
-/// The [footprint] of `key` in bytes. `None` if the key does not exist. Of a large collection,
-/// measures the first `samples` elements; all if that is 0.
+/// Returns the [footprint] of `key` in bytes, or `None` if it does not exist. A large collection is
+/// estimated from its first `samples` elements, or measured fully if `samples` is 0.
 pub fn stored_size(
     cx: &mut Context<'_, '_>,
     key: &[u8],
@@ -18,7 +18,7 @@ pub fn stored_size(
 ) -> Result<Option<u64>, CommandError> {
     let found = cx.read(key, |entry| {
         let bytes = footprint::key(key, entry.tag, Measured::of(entry.value));
-        // The root of a module type counts for its chunks.
+        // The footprint of a module value's root already includes its chunks.
         (
             bytes + footprint::deadline(entry.expires_at),
             is_root(entry.tag) && !types::is_module(entry.tag),
@@ -32,7 +32,8 @@ pub fn stored_size(
 /// Estimates the size of the elements of a large collection from the first `samples` of them. If
 /// `samples` is 0, adds up all elements.
 fn elements_size(cx: &mut Context<'_, '_>, key: &[u8], samples: u64) -> Result<u64, CommandError> {
-    // The key may have changed before its queue was locked.
+    // Read the root again after locking, because the key may have changed before its queue was
+    // locked.
     cx.lock_collection(key)?;
     let root = cx.look_up(key, Value::of)?.filter(|value| is_root(value.tag));
     let Some((value_type, id)) = root.and_then(|root| {
@@ -40,7 +41,7 @@ fn elements_size(cx: &mut Context<'_, '_>, key: &[u8], samples: u64) -> Result<u
     }) else {
         return Ok(0);
     };
-    // With a limit, the size of the committed elements is known.
+    // When `maxmemory` is set, the size of the committed elements is already tracked.
     let data = cx.data();
     let is_known = samples > 0 && !data.store.is_counting();
     if let Some(collection) = data.limit.size.collection(id).filter(|_| is_known) {

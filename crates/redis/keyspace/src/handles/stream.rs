@@ -1,4 +1,4 @@
-//! The stream at a key.
+//! The handle through which commands read and modify a stream.
 //!
 //! ```text
 //!  cx.stream(key).add(&entry)?                   entries
@@ -7,9 +7,10 @@
 //!  cx.stream(key).view(&[needed], take)?         any other read
 //! ```
 //!
-//! A small stream is one record. A large one has an element for each piece of a block, each group,
-//! each consumer and each pending entry. So a write opens the stream, loads what is [`Needed`], changes
-//! that, and saves it.
+//! A small stream is stored as one record. A large stream groups its entries into blocks, each
+//! stored as several pieces, and has a separate element for each piece, group, consumer and pending
+//! entry. A write therefore opens the stream, loads only the parts that it needs (see [`Needed`]),
+//! modifies them and saves them.
 
 mod append;
 mod claim;
@@ -58,33 +59,34 @@ const BELOW_LENGTH: CommandError = CommandError::text(
     "ERR The entries_added specified in XSETID is smaller than the target stream length",
 );
 
-/// The stream at a key, which may not exist. An empty stream remains.
+/// A handle to the stream at a key, which may not exist. Unlike other collections, a stream is kept
+/// when it becomes empty.
 ///
-/// All functions fail with `WRONGTYPE` if the key has a value of another type, or if the store
-/// cannot be read. If one that writes fails, nothing was written. `take` may be called twice; the
-/// last result counts. A function publishes the event of the Redis command which does the same.
+/// All methods fail if the store cannot be read, or with `WRONGTYPE` if the key holds another type.
+/// A failed write has no effect. If a `take` callback is called twice, its last result is used.
+/// Each method publishes the keyspace event of the equivalent Redis command.
 pub struct StreamAt<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],
 }
 
 impl<'c, 's> StreamAt<'_, 'c, 's> {
-    /// Number of entries; 0 if the stream does not exist.
+    /// Returns the number of entries, or 0 if the stream does not exist.
     pub fn len(&mut self) -> Result<usize, CommandError> {
         Ok(self.view(&[], |stream| stream.count())?.unwrap_or(0))
     }
 
-    /// The highest id that was ever used, or `0-0`.
+    /// Returns the highest ID that the stream has ever used, or `0-0`.
     pub fn last_id(&mut self) -> Result<StreamId, CommandError> {
         Ok(self.view(&[], |stream| stream.last_id)?.unwrap_or_default())
     }
 
-    /// The id of the last entry, if there is one.
+    /// Returns the ID of the last entry, if there is one.
     pub fn newest(&mut self) -> Result<Option<StreamId>, CommandError> {
         Ok(self.view(&[Needed::LastEntry], |stream| stream.last().map(|entry| entry.id))?.flatten())
     }
 
-    /// Calls `take` with the entries of a range. `None` if the stream does not exist.
+    /// Calls `take` with the entries in `range`, or returns `None` if the stream does not exist.
     pub fn range(
         &mut self,
         range: EntryRange,
@@ -97,8 +99,8 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
         })
     }
 
-    /// Adds an entry, and trims the stream. Returns the id, or `None` for [`Missing::Leave`]
-    /// without a stream. Fails if the id is too low.
+    /// Appends an entry, trims the stream, and returns the entry's ID. Returns `None` if the stream
+    /// does not exist and [`Missing::Leave`] was requested. Fails if the ID is too low.
     pub fn add(&mut self, entry: &NewEntry<'_>) -> Result<Option<StreamId>, CommandError> {
         let cx = &mut *self.cx;
         let key = self.key;
@@ -120,7 +122,7 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
         self.append(found, id, entry).map(Some)
     }
 
-    /// Adds an entry with the [`next_id`], trims the stream, and saves it.
+    /// Appends an entry under the ID returned by [`next_id`], then trims and saves the stream.
     fn append(
         &mut self,
         mut found: OpenStream,
@@ -141,8 +143,8 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
         Ok(id)
     }
 
-    /// Removes entries, and returns how many. As in Redis, `ids` are parsed only if the stream
-    /// exists.
+    /// Deletes entries and returns how many existed. As in Redis, `ids` are parsed only if the
+    /// stream exists.
     pub fn remove(
         &mut self,
         ids: impl FnOnce() -> Result<Vec<StreamId>, CommandError>,
@@ -157,7 +159,7 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
         Ok(removed)
     }
 
-    /// Removes the oldest entries, and returns how many.
+    /// Removes the oldest entries, and returns how many were removed.
     pub fn trim(
         &mut self,
         trim: Option<Trim>,
@@ -167,7 +169,8 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
             Found::Large(root) => {
                 let state = read_state(self.cx, root.id)?;
                 let mut elements = Elements::of_stream(self.cx, root.id);
-                // Queues trim after each job, and mostly remove nothing.
+                // Check cheaply first, because job queues trim after every job and usually remove
+                // nothing.
                 trim::may_trim(&mut elements, trim, policy, state.count())?
                     .then(|| OpenStream::of_state(root, state).for_change(self.cx))
             }
@@ -181,8 +184,9 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
         Ok(trimmed)
     }
 
-    /// Sets the last id and the counters; `None` and `0-0` keep a counter. Fails if there is no
-    /// stream, or if a value is too low for its entries.
+    /// Sets the stream's last ID and counters, as `XSETID` does. `None` and `0-0` leave the
+    /// respective counter unchanged. Fails if the stream does not exist or a value is too low for
+    /// its entries.
     pub fn set_last_id(
         &mut self,
         last_id: StreamId,
@@ -195,7 +199,8 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
         if stream.last().is_some_and(|entry| last_id < entry.id) {
             return Err(BELOW_LAST);
         }
-        // A payload can give a stream any counters, and a backup must be able to repeat them.
+        // Trusted senders skip these checks, because a restored payload can give a stream arbitrary
+        // counters, which a backup must be able to reproduce.
         let is_replayed = self.cx.caller.sender.is_trusted();
         if last_id < stream.max_deleted_id && !is_replayed {
             return Err(BELOW_DELETED);
@@ -209,19 +214,20 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
             stream.max_deleted_id = max_deleted_id;
         }
         if let Some(id) = found.id() {
-            // New entries may now precede the cached ids.
+            // Invalidate the cached first IDs, because new entries may now precede them.
             Elements::of_stream(self.cx, id)
                 .update_summary(|it| (it.first_piece, it.first_block) = (None, None))?;
         }
         found.save(self.cx, self.key, Some("xsetid"))
     }
 
-    /// A consumer group of the stream.
+    /// Returns a handle to the consumer group with the given name.
     pub fn group<'g>(&'g mut self, name: &'g [u8]) -> GroupAt<'g, 'c, 's> {
         GroupAt { cx: self.cx, key: self.key, name }
     }
 
-    /// Calls `take` with a stream that has at least the needed parts. `None` if it does not exist.
+    /// Calls `take` with the stream after loading at least the `needed` parts, or returns `None` if
+    /// it does not exist.
     pub fn view<R>(
         &mut self,
         needed: &[Needed<'_>],
@@ -242,14 +248,15 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
         }
     }
 
-    /// The stream, to change it; nothing is [loaded](Needed) yet. `None` if it does not exist.
+    /// Opens the stream for modification, without [loading](Needed) any parts yet. Returns `None`
+    /// if it does not exist.
     fn open(&mut self) -> Result<Option<OpenStream>, CommandError> {
         let found = self.cx.collections().find_decoded::<Stream<'static>>(self.key)?;
         OpenStream::of_found(self.cx, found)
     }
 }
 
-/// The id for a new entry. Loads the piece that may take it.
+/// Returns the ID for a new entry, and loads the last piece, to which the entry may be appended.
 fn next_id(
     cx: &mut Context<'_, '_>,
     found: &mut OpenStream,
@@ -259,7 +266,7 @@ fn next_id(
     found.value.next_id(entry.id, entry.now).map_err(CommandError::because)
 }
 
-/// The groups of a stream that a command [views](StreamAt::view).
+/// Decodes the consumer groups of a stream that was passed to a [view](StreamAt::view) callback.
 pub fn decode_groups(stream: &Stream<'_>) -> Result<Groups, CommandError> {
     stream.groups().ok_or(MALFORMED)
 }

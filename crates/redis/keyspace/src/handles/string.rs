@@ -1,4 +1,4 @@
-//! The string at a key.
+//! The handle through which commands read and modify a string.
 
 use std::ops::Range;
 
@@ -19,19 +19,19 @@ use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
 const SET: Event = (KeyEvents::STRING, "set");
-/// Bytes that `BITCOUNT` and `BITPOS` read without the rest of a record.
+/// Maximum number of bytes that `BITCOUNT` and `BITPOS` read without loading the whole record.
 const SHORT_RANGE: usize = 1024;
 
-/// The string at a key, which may not exist.
+/// A handle to the string at a key, which may not exist.
 ///
-/// All functions fail with `WRONGTYPE` if the key has a value of another type, or if the store cannot be
-/// read. `take` may be called twice; the last result counts.
+/// All methods fail if the store cannot be read, or with `WRONGTYPE` if the key holds another type.
+/// If a `take` callback is called twice, its last result is used.
 pub struct StringAt<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],
 }
 
-/// What [`StringAt::show`] has found.
+/// The kind of value that [`StringAt::show`] found at the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shown {
     String { expires_at: Option<UnixMillis> },
@@ -39,17 +39,19 @@ pub enum Shown {
     Missing,
 }
 
-/// What the record of a key has.
+/// The result of the initial lookup when replying with a string.
 enum Record {
     Shown(Shown),
-    /// A string in chunks, with its deadline. It has no id if its root is malformed.
+    /// A chunked string with its collection ID and deadline. The ID is `None` if the root is
+    /// malformed.
     Chunks(Option<CollectionId>, Option<UnixMillis>),
-    /// A string of this length, which another thread copies if possible.
+    /// A string of the given length, which is long enough that it should be copied off the worker
+    /// thread.
     Long(usize),
 }
 
 impl StringAt<'_, '_, '_> {
-    /// Length in bytes; 0 if the string does not exist.
+    /// Returns the length in bytes, or 0 if the string does not exist.
     pub fn len(&mut self) -> Result<usize, CommandError> {
         let plain = |entry: EntryRef<'_>, length| (entry.tag == ValueTag::PLAIN).then_some(length);
         if let Some(length) = self.cx.look_up_part(self.key, ValuePart::Start, plain)? {
@@ -64,7 +66,8 @@ impl StringAt<'_, '_, '_> {
         }
     }
 
-    /// As [`len`](StringAt::len), without counting a hit or a miss. `None` if the value has another type.
+    /// Like [`len`](StringAt::len), but does not count a keyspace hit or miss, and returns `None`
+    /// if the key holds another type.
     pub fn peek_len(&mut self) -> Result<Option<usize>, CommandError> {
         match self.cx.look_up_start(self.key, |entry, length| (entry.tag, length))? {
             None => Ok(Some(0)),
@@ -91,7 +94,7 @@ impl StringAt<'_, '_, '_> {
         }
     }
 
-    /// A copy of the string.
+    /// Returns a copy of the string, or `None` if it does not exist.
     pub fn value(&mut self) -> Result<Option<Value>, CommandError> {
         self.read(|bytes, expires_at| Value {
             bytes: bytes.to_vec(),
@@ -100,7 +103,8 @@ impl StringAt<'_, '_, '_> {
         })
     }
 
-    /// Calls `parse` with a string that should be a number. Also returns its deadline.
+    /// Calls `parse` on a string that is expected to hold a number. Returns the result and the
+    /// key's deadline.
     #[inline]
     pub fn number<R>(
         &mut self,
@@ -111,7 +115,8 @@ impl StringAt<'_, '_, '_> {
             Found::Missing => None,
             Found::Small(found) => Some(found),
             Found::Large(root) => {
-                // One more byte suffices to refuse a longer string.
+                // Reading one byte more than the longest valid number is enough to reject a longer
+                // string.
                 let start =
                     LongString::open(self.cx, root.id)?.read(self.cx, &(0..LONGEST_NUMBER + 1))?;
                 Some((parse(&start), root.expires_at))
@@ -119,7 +124,7 @@ impl StringAt<'_, '_, '_> {
         })
     }
 
-    /// Calls `take` with a part of the string. `part` returns the range for the length of the string.
+    /// Calls `take` with a substring. `part` maps the string's length to the byte range to read.
     #[inline]
     pub fn part<R>(
         &mut self,
@@ -140,8 +145,9 @@ impl StringAt<'_, '_, '_> {
         }
     }
 
-    /// As [`part`](StringAt::part), only for a string in one record, of which the store may not read the rest.
-    /// `take` also gets the length of the string. Only a result counts as a hit.
+    /// Like [`part`](StringAt::part), but only for a single-record string, which the store may read
+    /// partially. `take` also receives the full length, and a hit is counted only if it returns
+    /// `Some`.
     #[inline]
     fn part_of_record<R>(
         &mut self,
@@ -157,7 +163,8 @@ impl StringAt<'_, '_, '_> {
         Ok(taken.and_then(|taken| self.cx.counted(self.key, Some(taken))))
     }
 
-    /// Calls `take` with each of `parts`, up to the end of the string, and with its number.
+    /// Calls `take` with the index and contents of each byte range in `parts`, truncated to the
+    /// string's length.
     pub fn parts<R>(
         &mut self,
         parts: &[Range<usize>],
@@ -193,7 +200,7 @@ impl StringAt<'_, '_, '_> {
         }
     }
 
-    /// Number of set bits in `span`.
+    /// Returns the number of set bits in `span`.
     pub fn count_bits(&mut self, span: Span) -> Result<u64, CommandError> {
         let short = |length| {
             Some(bits::bytes_with(&span.counted_bits(length))).filter(|it| it.len() <= SHORT_RANGE)
@@ -224,7 +231,7 @@ impl StringAt<'_, '_, '_> {
         Ok(count)
     }
 
-    /// Position of the first bit in `span` that equals `sought`.
+    /// Returns the position of the first bit in `span` that equals `sought`.
     pub fn find_bit(&mut self, sought: Bit, span: Span) -> Result<Option<u64>, CommandError> {
         let search = |length| Search::new(length, sought, span);
         let near = |length| {
@@ -249,11 +256,11 @@ impl StringAt<'_, '_, '_> {
         Ok(found.or_else(|| search.behind_parts()))
     }
 
-    /// Replaces the value of the key, which may have any type, and publishes `event`. A deadline that has
-    /// passed removes the key.
+    /// Overwrites the key with a string, regardless of its previous type, and publishes `event`. A
+    /// deadline in the past removes the key.
     ///
     /// # Errors
-    /// If the key or the value is too long; nothing is written then. A command that writes several keys
+    /// Fails without writing if the key or value is too long. A command that writes several keys
     /// must [check](super::batch_limits::BatchLimits::check_all) all of them first.
     #[inline]
     pub fn set(
@@ -266,14 +273,14 @@ impl StringAt<'_, '_, '_> {
         self.cx.write(self.key, effect, &[(KeyEvents::STRING, event)])
     }
 
-    /// As [`set`](StringAt::set), with a new deadline. Publishes `set` and `expire`, or only `del` if the
-    /// deadline has passed.
+    /// Like [`set`](StringAt::set), but with a new deadline. Publishes `set` and `expire`, or only
+    /// `del` if the deadline has passed.
     pub fn set_until(&mut self, value: &[u8], deadline: UnixMillis) -> CommandResult {
         self.set_with_deadline(value, Some(deadline), SET.1)
     }
 
-    /// As [`set_until`](StringAt::set_until), with another first event. Without a deadline, the second one is
-    /// `persist`.
+    /// Like [`set_until`](StringAt::set_until), but publishes `event` instead of `set`, followed by
+    /// `persist` if there is no deadline.
     pub fn set_with_deadline(
         &mut self,
         value: &[u8],
@@ -285,16 +292,16 @@ impl StringAt<'_, '_, '_> {
         self.cx.write(self.key, effect, &[(KeyEvents::STRING, event), second])
     }
 
-    /// As [`set`](StringAt::set), for a string that may be too long for one batch. Removes any deadline,
-    /// and publishes `set`.
+    /// Like [`set`](StringAt::set), but for a string that may be too long for one batch. Clears any
+    /// deadline and publishes `set`.
     pub fn replace(&mut self, bytes: Vec<u8>) -> CommandResult {
         let value = Value { bytes, tag: ValueTag::PLAIN, expires_at: None };
         self.cx.collections().put_whole(self.key, &value, SET)
     }
 
-    /// Calls `change`, which may read and overwrite any bytes; a missing string is empty. The closure
-    /// returns `(result, event)`; if the event is `None`, nothing is written. The deadline of the key
-    /// remains. After any error, nothing was written.
+    /// Calls `change` to read and overwrite parts of the string, treating a missing key as empty.
+    /// The closure returns `(result, event)`. Nothing is written if the event is `None` or an error
+    /// occurs. The key keeps its deadline.
     pub fn change<R>(
         &mut self,
         change: impl FnOnce(
@@ -310,7 +317,8 @@ impl StringAt<'_, '_, '_> {
         Ok(result)
     }
 
-    /// Calls `look`, which reads some bytes, and then chooses further ones.
+    /// Gives `look` random read access to the string, for callers whose later reads depend on
+    /// earlier ones.
     pub fn inspect<R>(
         &mut self,
         look: impl FnOnce(&mut StringBytes<'_, '_, '_>) -> Result<R, CommandError>,
@@ -318,10 +326,10 @@ impl StringAt<'_, '_, '_> {
         self.change(|string| Ok((look(string)?, None)))
     }
 
-    /// Replies with the string. Writes no reply if there is none.
+    /// Replies with the string. No reply is written if the key is missing or holds another type.
     ///
     /// # Errors
-    /// If the store cannot be read. A value of another type is no error.
+    /// Fails if the store cannot be read.
     #[inline]
     pub fn show(&mut self, reply: &mut Reply<'_>) -> Result<Shown, CommandError> {
         let start = reply.buffer().len();
@@ -355,7 +363,8 @@ impl StringAt<'_, '_, '_> {
         }
     }
 
-    /// As [`show`](StringAt::show), for a long string, which may have changed since it was found.
+    /// Like [`show`](StringAt::show), but rereads a long string, which may have changed since the
+    /// first lookup.
     #[cold]
     fn show_long(&mut self, reply: &mut Reply<'_>) -> Result<Shown, CommandError> {
         let start = reply.buffer().len();
@@ -398,14 +407,14 @@ impl StringAt<'_, '_, '_> {
     }
 }
 
-/// The bytes of a string that a command [changes](StringAt::change).
+/// Random access to the bytes of a string that a command is [modifying](StringAt::change).
 pub struct StringBytes<'h, 'c, 's> {
     cx: &'h mut Context<'c, 's>,
     string: OpenString,
 }
 
 impl StringBytes<'_, '_, '_> {
-    /// Whether the key existed before the change.
+    /// Returns whether the key existed before this change.
     pub fn exists(&self) -> bool {
         self.string.exists()
     }
@@ -419,7 +428,7 @@ impl StringBytes<'_, '_, '_> {
         self.string.length()
     }
 
-    /// The bytes in this range, up to the end of the string.
+    /// Returns the given byte range, truncated to the length of the string.
     pub fn read(&mut self, bytes: Range<usize>) -> Result<Vec<u8>, CommandError> {
         self.cx.work().expect_bytes(bytes.len())?;
         self.cx.reserve(bytes.len())?;
@@ -427,7 +436,7 @@ impl StringBytes<'_, '_, '_> {
         Ok(self.string.read(bytes))
     }
 
-    /// Writes `bytes` from byte `at` on. If the string ends before `at`, zeros fill the gap.
+    /// Writes `bytes` at offset `at`, padding with zeros if the string is shorter than that.
     pub fn write(&mut self, at: usize, bytes: &[u8]) -> CommandResult {
         self.string.load(self.cx, &(at..at + bytes.len()))?;
         self.string.write(at, bytes);

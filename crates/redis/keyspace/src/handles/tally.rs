@@ -1,7 +1,8 @@
-//! Keeps a request that runs several times from counting several times in the statistics and logs.
+//! Prevents a restarted request from being counted more than once in statistics and logs.
 
-/// Numbers the events of a request: its lookups, and the commands and errors of a script or a
-/// transaction. A new run repeats the events of the earlier ones, so it skips as many.
+/// Counts the events of a request, such as key lookups and the commands and errors of a script or
+/// transaction. A restarted request repeats the events of its earlier runs, so that many are
+/// skipped.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tally {
     events: u32,
@@ -9,14 +10,15 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Called for each event. Returns whether to record it.
+    /// Counts an event, and returns whether it should be recorded because no earlier run has done
+    /// so.
     #[inline]
     pub fn is_new(&mut self) -> bool {
         self.events = self.events.wrapping_add(1);
         self.events > self.earlier
     }
 
-    /// The tally with which the next run of the same request begins.
+    /// Returns the state with which the next run of the same request starts.
     pub fn for_next_run(self) -> Tally {
         Tally { events: 0, earlier: self.events.max(self.earlier) }
     }

@@ -1,4 +1,4 @@
-//! How commands on all keys see uncommitted writes.
+//! Determines how keyspace-wide commands, such as `KEYS`, see uncommitted writes.
 //!
 //! ```text
 //!  sees committed writes only         the store
@@ -18,10 +18,10 @@ use super::context::Mode;
 use crate::Context;
 use crate::error::CommandResult;
 
-/// The state of a key after uncommitted effects.
+/// The state of a key after its uncommitted writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It has a value, which may expire.
+    /// The key has a value, possibly with an expiration time.
     Set {
         value_type: Option<ValueType>,
         expires_at: Option<UnixMillis>,
@@ -44,7 +44,8 @@ impl Fate {
     }
 }
 
-/// The keys as one command sees them. A job can take it to another thread.
+/// The uncommitted writes that a keyspace-wide command must wait for or overlay on the store. It
+/// can be sent to another thread.
 #[derive(Debug, Default)]
 pub(crate) struct View {
     /// The batches to wait for, at most one for each queue.
@@ -53,7 +54,8 @@ pub(crate) struct View {
 }
 
 impl View {
-    /// In a transaction, the reply then depends on the uncommitted effects.
+    /// Captures the uncommitted writes that the command must see. In a transaction, the reply is
+    /// then held until they commit.
     pub fn of(cx: &mut Context<'_, '_>) -> View {
         let mut view = View::default();
         match cx.mode {
@@ -70,12 +72,13 @@ impl View {
         view
     }
 
-    /// Whether there are no uncommitted effects on top of the store.
+    /// Returns whether there are no uncommitted writes to overlay on the store.
     pub(crate) fn is_bare(&self) -> bool {
         self.uncommitted.is_empty()
     }
 
-    /// Whether the caller must wait first, which a worker must not do.
+    /// Returns whether the caller must first wait for earlier batches, which a worker thread must
+    /// not do.
     pub(crate) fn has_to_wait(&self) -> bool {
         !self.after.is_empty()
     }
@@ -83,12 +86,13 @@ impl View {
     /// Waits until the store contains all earlier writes.
     ///
     /// # Errors
-    /// If that takes too long.
+    /// Fails if they do not complete in time.
     pub fn await_commit(&self, data: &Data) -> CommandResult {
         data.await_all(&self.after)
     }
 
-    /// Whether `key` exists after uncommitted effects; `None` if there are none on it.
+    /// Returns whether `key` exists after the uncommitted writes, or `None` if none of them affects
+    /// it.
     pub fn fate(&self, key: &[u8], now: UnixMillis) -> Option<bool> {
         if self.uncommitted.is_empty() {
             return None;
@@ -96,12 +100,12 @@ impl View {
         self.uncommitted.get(key).map(|fate| fate.exists(now))
     }
 
-    /// The keys that exist because of uncommitted effects.
+    /// Iterates over the unexpired keys that uncommitted writes have set.
     pub fn uncommitted(&self, now: UnixMillis) -> impl Iterator<Item = &[u8]> {
         self.typed(now).map(|(key, _)| key)
     }
 
-    /// The same keys with the types of their values.
+    /// Iterates over the unexpired keys that uncommitted writes have set, with their value types.
     pub(crate) fn typed(
         &self,
         now: UnixMillis,

@@ -1,4 +1,5 @@
-//! The handle of all [module types](aryavarth_types::module) but [JSON](super::document).
+//! The handle for all [module types](aryavarth_types::module) except [JSON](super::document). Such
+//! a value consists of a decoded state and an optional body of raw bytes.
 //!
 //! ```text
 //!  let (state, mut value) = cx.value::<T>(key)?;     `None` if the key does not exist
@@ -32,10 +33,10 @@ use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::random::random;
 
-/// Number of reads and writes of a body after which a command runs on another thread.
+/// Number of accesses to a module value's body after which a command moves off its worker thread.
 const ACCESSES_ON_WORKER: u32 = 100_000;
-/// Maximum reads and writes of a body in one command. A client chooses the state and the arguments,
-/// and so the number of accesses.
+/// Maximum number of accesses to a module value's body in one command. The limit is needed because
+/// the client controls this number through the value's state and the arguments.
 const MAX_ACCESSES: u32 = 100_000_000;
 
 const TOO_MANY_ACCESSES: CommandError = CommandError::limit(
@@ -46,13 +47,13 @@ const BAD_LENGTH: CommandError =
 const ABOVE_MAXMEMORY: CommandError =
     CommandError::limit("OOM command not allowed when the value alone would exceed 'maxmemory'.");
 
-/// A key that has a value of the type `T`, or none.
+/// A handle to a key that either holds a value of the module type `T` or does not exist.
 pub struct ValueAt<'h, 'c, 's, T> {
     cx: &'h mut Context<'c, 's>,
     key: &'h [u8],
     expires_at: Option<UnixMillis>,
     body: OpenBody,
-    /// `None` unless the store has the body in chunks.
+    /// The collection ID of the value's body, or `None` if it is not stored in chunks.
     id: Option<CollectionId>,
     /// The length of the body in the store.
     stored_length: usize,
@@ -72,7 +73,7 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
         let mut value = ValueAt { cx, key, expires_at, body, id, stored_length, accesses, state };
         let Some(Value { bytes, tag, expires_at }) = found else { return Ok((None, value)) };
         value.cx.work().expect_bytes(bytes.len())?;
-        // For the decoded copy.
+        // Reserve memory for the decoded copy of the record.
         value.cx.reserve(bytes.len())?;
         let header = if is_root(tag) {
             value.id = CollectionId::of_root(&bytes);
@@ -88,7 +89,7 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
         Ok((Some(state.ok_or(MALFORMED)?), value))
     }
 
-    /// A copy of `length` bytes of the body, which counts as memory of clients.
+    /// Returns a copy of `length` bytes of the body, charging it to the client memory budget.
     pub fn bytes(&mut self, at: usize, length: usize) -> Result<Vec<u8>, CommandError> {
         self.cx.work().expect_bytes(length)?;
         self.cx.reserve(length)?;
@@ -96,20 +97,21 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
         self.read(at, &mut bytes).map(|()| bytes)
     }
 
-    /// Whether the command comes from a primary or a file. Modules of Redis also pass on some commands
-    /// that have failed, and an error in the reply would end the load.
+    /// Returns whether the command is being replayed from a primary or a file. Redis modules
+    /// propagate some failed commands too, and replying with an error would abort the load.
     pub fn is_replayed(&self) -> bool {
         self.cx.caller.sender.is_trusted()
     }
 
-    /// Writes the state and the changes of the body, and publishes `event`. The key keeps its deadline.
-    /// Replicas and the change stream get the whole value. If this fails, nothing was written.
+    /// Writes the state and any changes to the body, and publishes `event`. The key keeps its
+    /// deadline, and replicas and the change stream receive the whole value. Nothing is written on
+    /// failure.
     pub fn save(self, state: &T, event: &'static str) -> CommandResult {
         self.store(state, event, Change::UNDESCRIBED)
     }
 
-    /// As [`save`](ValueAt::save), but replicas and the change stream get these commands of the type.
-    /// They must have the same effect everywhere, and no error.
+    /// Like [`save`](ValueAt::save), but sends the commands from `describe` to replicas and the
+    /// change stream. They must be deterministic and must not fail.
     pub fn save_as(
         self,
         state: &T,
@@ -135,7 +137,8 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
             return Err(BAD_LENGTH);
         }
         if body_length > stored_length && !cx.caller.sender.is_trusted() {
-            // The eviction would remove all other keys, and then this one.
+            // Reject a value larger than `maxmemory`, because eviction would remove all other keys
+            // and then this one.
             let limit = cx.data().config.current().maxmemory.0;
             if limit > 0 && body_length as u64 > limit {
                 return Err(ABOVE_MAXMEMORY);
@@ -198,7 +201,7 @@ impl<T: DataType> Body for ValueAt<'_, '_, '_, T> {
     }
 }
 
-/// A copy of the record of `key`. If that is a root, its chunks are locked.
+/// Returns a copy of the record at `key`. If it is the root of a large value, that value is locked.
 pub(super) fn find(
     cx: &mut Context<'_, '_>,
     key: &[u8],
@@ -236,7 +239,7 @@ fn load_chunk(
     Ok(Chunk::stored(bytes, patch.unwrap_or(Some(Patch::EMPTY)).ok_or(MALFORMED)?))
 }
 
-/// Whether one batch can contain a root, its owner, and these chunks.
+/// Returns whether a root, its owner record and the given chunks fit into one batch.
 fn has_room<'a>(
     cx: &mut Context<'_, '_>,
     key: &[u8],

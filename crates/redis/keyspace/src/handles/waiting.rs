@@ -1,16 +1,15 @@
-//! Commands that wait until a key is written: `BLPOP`, `BZPOPMIN`, `XREAD` and others.
+//! Support for commands that block until a key is written, such as `BLPOP`, `BZPOPMIN` and `XREAD`.
 //!
 //! ```text
 //!  BLPOP a 0 ─ finds nothing ─▶ joins the line of `a`
 //!  RPUSH a x ─ has run ─▶ BLPOP runs again, on this thread ─ its reply ─▶ the worker of its client
 //! ```
 //!
-//! The queue stays locked from the push to the pop, so no command of another client comes between
-//! them, and both are in the log in this order. Clients are served in the order in which they began
-//! to wait, as in Redis.
+//! The write queue stays locked from the push to the pop, so no other client's command can run
+//! between them, and they appear in the log in that order. As in Redis, blocked clients are served
+//! first come, first served.
 //!
-//! If the waiting time passes, the client leaves, or `CLIENT UNBLOCK` names it, its worker ends the
-//! wait.
+//! A client's own worker cancels the wait on a timeout, a disconnect or `CLIENT UNBLOCK`.
 
 use std::time::Duration;
 
@@ -27,17 +26,17 @@ use crate::error::{CommandError, CommandResult};
 use crate::handles::awaited_keys::AwaitedKeys;
 use crate::handles::context::{Deferred, Mode};
 
-/// How long a command may wait; `None` for ever.
+/// How long a command may block, where `None` means indefinitely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockTimeout(Option<Duration>);
 
 impl BlockTimeout {
-    /// Parses seconds with a fraction. 0 means for ever.
+    /// Parses a timeout in fractional seconds, where 0 means no timeout.
     ///
     /// # Errors
-    /// If it is not a number, negative, or out of range.
+    /// Fails if the argument is not a number, or is negative or out of range.
     pub fn seconds(arg: &[u8]) -> Result<BlockTimeout, CommandError> {
-        // Most clients send whole seconds, which need no arithmetic of `long double`.
+        // Most clients send whole seconds, which can be parsed without `long double` arithmetic.
         if let Some(seconds) = integer::parse_i64(arg).and_then(|it| u32::try_from(it).ok()) {
             return BlockTimeout::of(i64::from(seconds) * 1000);
         }
@@ -47,10 +46,10 @@ impl BlockTimeout {
         BlockTimeout::of(number.seconds_to_millis())
     }
 
-    /// Parses milliseconds. 0 means for ever.
+    /// Parses a timeout in milliseconds, where 0 means no timeout.
     ///
     /// # Errors
-    /// If it is not an integer, negative, or out of range.
+    /// Fails if the argument is not an integer, or is negative or out of range.
     pub fn millis(arg: &[u8]) -> Result<BlockTimeout, CommandError> {
         let millis = integer::parse_i64(arg);
         let wrong = CommandError::text("ERR timeout is not an integer or out of range");
@@ -71,14 +70,15 @@ impl BlockTimeout {
     }
 }
 
-/// What a command replies in a transaction instead of waiting.
+/// The kind of null reply that a blocking command sends inside a transaction, where it cannot
+/// block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Nil {
     Array,
     Bulk,
 }
 
-/// What the command awaits, unless it reads from a consumer group.
+/// Returns the kind of data that a blocking command waits for. Consumer group reads override this.
 fn awaited_by(spec: &Spec) -> Awaited {
     if spec.categories.contains(Categories::LIST) {
         Awaited::List
@@ -90,9 +90,9 @@ fn awaited_by(spec: &Spec) -> Awaited {
 }
 
 impl Context<'_, '_> {
-    /// Ends the command without a result. It runs again when one of `keys` is written. If that does
-    /// not happen in time, the client gets a null array. A transaction or a script does not wait,
-    /// and gets `nil` at once.
+    /// Blocks the client until one of `keys` is written, at which point the command runs again. On
+    /// a timeout, the client receives a null array. A transaction or script never blocks, and gets
+    /// `nil` immediately.
     pub fn wait_for_keys(
         &mut self,
         keys: &[&[u8]],
@@ -113,26 +113,26 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// Makes the command run again only if one of its streams changes in a way that matters to a
-    /// consumer group. Call it after [`wait_for_keys`](Context::wait_for_keys).
+    /// Restricts a blocked command's wakeups to stream changes that affect a consumer group. Call
+    /// this after [`wait_for_keys`](Context::wait_for_keys).
     pub fn await_group(&mut self, awaited: Awaited) {
         if let Some(Deferred::Keys(keys)) = &mut self.call.deferred {
             keys.awaited = awaited;
         }
     }
 
-    /// Replaces the request that runs again. Call it after
-    /// [`wait_for_keys`](Context::wait_for_keys) if the original request would now mean something
-    /// else, as `XREAD … $` does.
+    /// Replaces the request that runs when the client is unblocked. Call this after
+    /// [`wait_for_keys`](Context::wait_for_keys) if the original would mean something different by
+    /// then, as `XREAD … $` does.
     pub fn run_again_as(&mut self, request: OwnedRequest) {
         if let Some(Deferred::Keys(awaited)) = &mut self.call.deferred {
             awaited.request = Some(request);
         }
     }
 
-    /// Makes the command run again after `pause`, also if no key is written before. Call it after
-    /// [`wait_for_keys`](Context::wait_for_keys). `request` returns the request to run then, with
-    /// the timeout that is left.
+    /// Schedules a blocked command to run again after `pause`, even if no key is written. `request`
+    /// builds the new request from the remaining timeout. Call this after
+    /// [`wait_for_keys`](Context::wait_for_keys).
     pub fn run_again_after(
         &mut self,
         pause: Duration,

@@ -1,4 +1,8 @@
-//! Counts the elements and bytes that a command reads, so that long work runs on another thread.
+//! Counts the elements and bytes that a command reads, so that long-running work does not stall a
+//! worker.
+//!
+//! A worker thread serves many connections. When a command exceeds the worker's budget before it
+//! has written anything, it fails with an internal error and is restarted on another thread.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,30 +20,32 @@ use crate::{ClientFlags, Context};
 pub const MAX_ELEMENTS_ON_WORKER: usize = 10_000;
 /// Maximum number of arguments of a command or a transaction that runs on its worker.
 pub const MAX_ARGUMENTS_ON_WORKER: usize = 5000;
-/// Number of elements after which the reader pauses, so that the store can free memory.
+/// Number of elements after which the store reader is briefly released, so that the store can free
+/// memory.
 const REPIN_INTERVAL: usize = 1024;
 
 /// The thread on which a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Thread {
-    /// The worker of its connection.
+    /// The worker thread that serves the command's connection.
     Worker,
-    /// The worker, in a script or a transaction that can be undone and run again on another thread.
+    /// The worker thread, inside a script or transaction that can be rolled back and restarted on
+    /// another thread.
     WorkerInMovableUnit,
-    /// A thread that serves no other client. Writes stay private until the end, so work can stop
-    /// at any point.
+    /// A dedicated thread that serves no other client. Writes stay private until the end, so the
+    /// work can be cancelled at any point.
     Own,
 }
 
-/// The elements of large collections that a command reads.
+/// Counts and limits the elements of large collections that a command reads.
 #[derive(Clone, Copy, Debug)]
 pub struct ElementReads {
     count: usize,
     /// Number of elements that the command may read on this thread.
     most: usize,
-    /// Whether it reads keys that its specification does not declare.
+    /// Whether the command reads keys that its key specification does not declare.
     pub has_other_keys: bool,
-    /// `false` if its arguments say that it does not wait for keys.
+    /// Whether the command may block on its keys. Cleared when its arguments rule that out.
     may_wait: bool,
 }
 
@@ -49,13 +55,13 @@ impl ElementReads {
     pub(super) const ON_WORKER: ElementReads =
         ElementReads { most: MAX_ELEMENTS_ON_WORKER, ..ElementReads::UNLIMITED };
 
-    /// Number of elements that the command has read.
+    /// Returns the number of elements that the command has read.
     pub fn count(&self) -> usize {
         self.count
     }
 }
 
-/// Whether requests together have too many arguments or bytes for a worker.
+/// Returns whether the requests together have too many arguments or bytes to run on a worker.
 #[inline]
 pub fn are_long<'a>(requests: impl IntoIterator<Item = Args<'a>>) -> bool {
     let add = |(words, bytes), args: Args<'_>| (words + args.len(), bytes + args.bytes());
@@ -63,8 +69,9 @@ pub fn are_long<'a>(requests: impl IntoIterator<Item = Args<'a>>) -> bool {
     words > MAX_ARGUMENTS_ON_WORKER || bytes >= LARGE
 }
 
-/// Whether a request outside of a transaction is so long that it runs on another thread. Scripts have a
-/// thread of their own, and other commands that scripts cannot use change the state of the connection.
+/// Returns whether a request outside a transaction is large enough to go straight to another
+/// thread. This excludes scripts, which have their own thread, and commands that change the
+/// connection's state.
 #[inline]
 pub fn moves_at_once(spec: &Spec, args: Args<'_>) -> bool {
     are_long([args]) && !spec.waits_for_keys() && (spec.is_about_server || needs_only_keys(spec))
@@ -85,10 +92,11 @@ pub struct Work<'h, 'c, 's> {
 }
 
 impl Work<'_, '_, '_> {
-    /// Called before a command reads `count` elements.
+    /// Declares that the command is about to read `count` elements.
     ///
     /// # Errors
-    /// If it reads too many for its worker. It then runs again on another thread.
+    /// Fails if that is too many for a worker, in which case the command is restarted on another
+    /// thread.
     #[inline]
     pub(crate) fn expect_elements(&mut self, count: u64) -> CommandResult {
         let reads = &self.cx.access.element_reads;
@@ -101,11 +109,11 @@ impl Work<'_, '_, '_> {
         Err(Needs::OtherThread.into())
     }
 
-    /// Called before the command copies so many bytes, and before it writes.
+    /// Declares that the command is about to copy `bytes` bytes. Must be called before it writes.
     ///
     /// # Errors
-    /// If they are too many for its worker: it then runs again on another thread. Also if the command
-    /// needs more memory than is left for clients.
+    /// Fails if that is too much for a worker, in which case the command is restarted on another
+    /// thread, or if it exceeds the client memory budget.
     #[inline]
     pub fn expect_bytes(&mut self, bytes: usize) -> CommandResult {
         if bytes < LONG_WRITE { self.cx.check_memory() } else { self.expect_many_bytes(bytes) }
@@ -119,16 +127,17 @@ impl Work<'_, '_, '_> {
         if self.cx.spec.may_write() { self.cx.charge_write(bytes) } else { self.cx.check_memory() }
     }
 
-    /// Called before the command processes the whole record of `key`.
+    /// Declares that the command is about to process the whole record of `key`.
     ///
     /// # Errors
-    /// If the record is too long for its worker, or cannot be read.
+    /// Fails if the record is too long for a worker or cannot be read.
     pub fn expect_value(&mut self, key: &[u8]) -> CommandResult {
         let length = self.cx.find_start(key, |_, length| length)?;
         self.expect_bytes(length.unwrap_or(0))
     }
 
-    /// Whether the command is on a worker, and can still run again on another thread.
+    /// Returns whether the command is running on a worker and can still be restarted on another
+    /// thread.
     #[inline]
     pub(super) fn may_leave_worker(&self) -> bool {
         self.cx.access.element_reads.most != usize::MAX
@@ -136,41 +145,47 @@ impl Work<'_, '_, '_> {
                 || self.is_movable() && needs_only_keys(self.cx.spec))
     }
 
-    /// Called by a command that could wait for its keys, but will not with these arguments.
+    /// Declares that a potentially blocking command will not block with its current arguments.
     pub fn never_wait(&mut self) {
         self.cx.access.element_reads.may_wait = false;
     }
 
-    /// Called before work that is too long for a worker, and between its steps.
+    /// Declares work that is too slow for a worker. Call this before the work and between its
+    /// steps.
     ///
     /// # Errors
-    /// On a worker, if the command can run again on another thread. There, if its client is gone.
+    /// On a worker, fails if the command can be restarted on another thread. On that thread, fails
+    /// if the client has disconnected.
     #[cold]
     pub fn expect_much(&mut self) -> CommandResult {
         self.check_client()?;
         self.expect_elements(u64::MAX)
     }
 
-    /// Ends work on another thread if its client was killed, or its user revoked.
+    /// Fails if the command is running on a dedicated thread and its client has been killed or its
+    /// user revoked.
     #[inline]
     pub fn check_client(&self) -> CommandResult {
         if self.may_stop() { check_connected(self.cx.caller.flags) } else { Ok(()) }
     }
 
-    /// [`check_client`](Work::check_client) for the steps of a job. That of a single command has its own
-    /// thread; in a transaction, it runs at once.
+    /// Returns a closure that performs [`check_client`](Work::check_client) between the steps of a
+    /// job. A standalone command's job has a dedicated thread, whereas a transaction's job runs
+    /// inline.
     pub fn client_check(&self) -> impl Fn() -> CommandResult + Send + use<> {
         let thread = if self.cx.mode == Mode::Single { Thread::Own } else { self.cx.access.thread };
         let client = self.may_stop_on(thread).then(|| Arc::clone(self.cx.caller.flags));
         move || client.as_deref().map_or(Ok(()), check_connected)
     }
 
-    /// Lets the unit continue after its client was killed. One on a worker does so anyway.
+    /// Lets the request keep running after its client is killed, as a request on a worker always
+    /// does.
     pub fn outlive_client(&mut self) {
         self.cx.access.outlives_client = self.cx.access.thread == Thread::Own;
     }
 
-    /// Whether the work may end with its connection. A replay has acknowledged its writes.
+    /// Returns whether the work may be cancelled when its connection closes. Replayed writes may
+    /// not, because they have already been acknowledged.
     #[inline]
     pub(crate) fn may_stop(&self) -> bool {
         self.may_stop_on(self.cx.access.thread)
@@ -182,26 +197,27 @@ impl Work<'_, '_, '_> {
             && !self.cx.caller.sender.is_trusted()
     }
 
-    /// Whether the command can run on another thread by itself. A transaction moves only as a whole,
-    /// and a command can wait for its keys only while it holds their queue.
+    /// Returns whether the command can move to another thread on its own. A transaction moves only
+    /// as a whole, and a command can block on keys only while it holds their queue.
     pub fn is_movable(&self) -> bool {
         self.cx.mode == Mode::Single
             && !(self.cx.spec.waits_for_keys() && self.cx.access.element_reads.may_wait)
     }
 
-    /// Whether the command leaves its worker because of the length of its request.
+    /// Returns whether the request is so large that the command must leave its worker.
     #[inline]
     pub fn has_long_request(&self, args: Args<'_>) -> bool {
         moves_at_once(self.cx.spec, args) && self.is_movable()
     }
 
-    /// Called for each element that a command reads. Also checks the memory of the command.
+    /// Counts one element read by the command, and checks its memory usage.
     #[inline]
     pub fn count_element(&mut self) -> CommandResult {
         self.count_elements(1)
     }
 
-    /// As [`count_element`](Work::count_element), for many that it has read at once.
+    /// Like [`count_element`](Work::count_element), but for `count` elements that were read
+    /// together.
     pub(super) fn count_elements(&mut self, count: usize) -> CommandResult {
         self.expect_elements(count as u64)?;
         let before = self.cx.access.element_reads.count;
@@ -213,12 +229,14 @@ impl Work<'_, '_, '_> {
         self.cx.check_elements()
     }
 
-    /// Called before a command writes ahead. A new start on another thread would write all again.
+    /// Pins the command to its thread before it writes elements in separate batches, because a
+    /// restart would write them all again.
     pub(crate) fn finish_on_thread(&mut self) {
         self.cx.access.element_reads.most = usize::MAX;
     }
 
-    /// Called before a command writes. From then on, it cannot start again on another thread.
+    /// Marks the command as having written, after which it can no longer be restarted on another
+    /// thread.
     #[inline]
     pub(crate) fn stay_on_thread(&mut self) {
         self.cx.access.element_reads.most = usize::MAX;
@@ -226,21 +244,22 @@ impl Work<'_, '_, '_> {
         self.note_write();
     }
 
-    /// Called before a command adds anything to the open batch, also elements that no key has yet.
+    /// Records a rollback point and the command's claim on disk space. Must precede any addition to
+    /// the open batch, even of elements that belong to no key yet.
     #[inline]
     pub(crate) fn note_write(&mut self) {
         self.cx.access.note_write(self.cx.call.queue_id, self.cx.spec.claim());
     }
 
-    /// As [`note_write`](Self::note_write), for the elements of a new collection. Even if the command
-    /// only removes, they are additional data until the old collection has been swept.
+    /// Like [`note_write`](Self::note_write), but for the elements of a new collection. Even for a
+    /// command that only removes data, these take extra space until the old collection is swept.
     pub(crate) fn note_new_elements(&mut self) {
         let claim = self.cx.spec.claim().min(aryavarth::Claim::Remainder);
         self.cx.access.note_write(self.cx.call.queue_id, claim);
     }
 
-    /// Called by a command that reads keys besides those of its specification. If it writes on
-    /// another thread, it locks all keys.
+    /// Declares that the command reads keys beyond its key specification. If it writes on another
+    /// thread, it then locks all keys.
     pub fn read_other_keys(&mut self) {
         self.cx.access.element_reads.has_other_keys = true;
     }

@@ -1,10 +1,11 @@
-//! Writes keys: the part of [`Context`] that adds effects to the open batch, and notifies clients.
+//! The write methods of [`Context`], which stage effects in the open batch and notify clients.
 //!
 //! ```text
 //!  put, remove ─▶ limits ─▶ open batch: the effect, its keyspace events, its description for replicas
 //! ```
 //!
-//! Each write brings its events, which a handle names or gets as an argument.
+//! Every write carries its keyspace events, which the handle either chooses itself or receives as
+//! an argument.
 
 use aryavarth::{Effect, KeyspaceNumber, UnixMillis};
 use aryavarth_acl::Opening;
@@ -31,24 +32,24 @@ pub(super) const PERSIST: Event = (KeyEvents::GENERIC, "persist");
 const NEW: Event = (KeyEvents::NEW, "new");
 
 impl Context<'_, '_> {
-    /// Writes a value of any type, and publishes `events`. With a deadline that has passed, it
-    /// [removes](Context::remove) the key instead.
-    /// Writes nothing if the [check](super::batch_limits::BatchLimits::check) fails.
+    /// Writes a value of any type and publishes `events`. If its deadline has passed, the key is
+    /// [removed](Context::remove) instead. Nothing is written if the
+    /// [limit check](super::batch_limits::BatchLimits::check) fails.
     pub(super) fn put(&mut self, key: &[u8], value: &Value, events: &[Event]) -> CommandResult {
         self.write(key, value.effect(), events)
     }
 
-    /// Gives a key another deadline, or none. One that has passed removes the key. Returns whether the key
-    /// exists.
+    /// Sets or clears a key's expiration time, and returns whether the key exists. A time in the
+    /// past removes the key.
     ///
     /// # Errors
-    /// If the store cannot be read, or the batch has no room.
+    /// Fails if the store cannot be read or the batch is full.
     pub fn set_deadline(
         &mut self,
         key: &[u8],
         deadline: Option<UnixMillis>,
     ) -> Result<bool, CommandError> {
-        // Of a large collection, this is only the root.
+        // For a large collection, this copies only the root record.
         let found = self.with_memory(|cx, memory| cx.look_up(key, |entry| copy(entry, memory)))?;
         let Some(value) = found.transpose()? else { return Ok(false) };
         let change = changes::Change::partial(self, key, |it| it.set_deadline(deadline));
@@ -63,7 +64,8 @@ impl Context<'_, '_> {
                 return cx.renew_root(key, value, event);
             }
             cx.replacing_by_copy(is_long(&value), |cx| {
-                // Most keys get only one deadline. After a second one, more are likely.
+                // Most keys get a deadline only once. A second one suggests that more will follow,
+                // so detach the value to make them cheap.
                 let value =
                     if earlier.is_some() { cx.collections().detach(key, value)? } else { value };
                 cx.put(key, &value, &[event])
@@ -72,9 +74,9 @@ impl Context<'_, '_> {
         Ok(true)
     }
 
-    /// Runs `work`, which replaces a value by a copy with another key or deadline. If the value
-    /// `is_large`, the copy may exceed the share of a full disk for updates. It adds next to nothing in
-    /// the end, so it may use more of the reserve.
+    /// Runs `work`, which replaces a value with a copy under a new key or deadline. A large copy
+    /// may exceed the space that a full disk allows for updates, so it may use more of the reserve,
+    /// because its net growth is negligible.
     pub(super) fn replacing_by_copy<R>(
         &mut self,
         is_large: bool,
@@ -89,7 +91,8 @@ impl Context<'_, '_> {
         result
     }
 
-    /// Writes the root that `key` already has, with another deadline or state. Its owner remains valid.
+    /// Rewrites the existing root record of `key` with a new deadline or state. The owner record
+    /// stays valid.
     pub(super) fn renew_root(&mut self, key: &[u8], root: Value, event: Event) -> CommandResult {
         self.limits().check(key, root.bytes.len())?;
         let (value, expires_at) = types::record(root.tag, root.bytes, root.expires_at);
@@ -101,9 +104,9 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// Runs `work`, which makes several writes to one or more keys. If it fails, undoes all of them.
-    /// The batch cannot make room meanwhile: before long values, call
-    /// [`check_all`](super::batch_limits::BatchLimits::check_all).
+    /// Runs `work` atomically, rolling back all its writes if it fails. The open batch cannot be
+    /// proposed in between, so call [`check_all`](super::batch_limits::BatchLimits::check_all)
+    /// first when writing long values.
     pub fn write_together<R>(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<R, CommandError>,
@@ -112,7 +115,8 @@ impl Context<'_, '_> {
         self.access.has_written = true;
         let earlier = self.call.depends;
         let savepoint = self.queue().savepoint();
-        // Earlier effects in the batch are not replaced, because that could not be undone.
+        // Do not overwrite operations from before the savepoint, because that could not be rolled
+        // back.
         let own = self.call.first_own.max(savepoint.operations);
         let first_own = std::mem::replace(&mut self.call.first_own, own);
         let written = work(self);
@@ -136,7 +140,7 @@ impl Context<'_, '_> {
         if let Effect::Set { value, tag, expires_at } = effect
             && let Some((value, end)) = types::expiring_hash(tag, value, expires_at)
         {
-            // The record expires with the last field.
+            // All fields of this hash have deadlines, so its record expires with the last of them.
             let effect = Effect::Set { value: &value, tag, expires_at: Some(end) };
             return self.write_record(key, effect, events);
         }
@@ -162,8 +166,9 @@ impl Context<'_, '_> {
         Ok(())
     }
 
-    /// Writes the root of a large collection again, because more than its id has changed. The caller
-    /// has [checked](crate::handles::selection::Selections::has_room_for_difference) that the batch has room.
+    /// Rewrites the root of a large collection after its metadata has changed. The caller must have
+    /// [checked](crate::handles::selection::Selections::has_room_for_difference) that the batch has
+    /// room.
     pub(super) fn replace_root(
         &mut self,
         key: &[u8],
@@ -190,13 +195,14 @@ impl Context<'_, '_> {
 
     fn stage(&mut self, key: &[u8], effect: Effect<'_>, events: &[Event]) {
         if let Err(error) = super::opening::open(self, key, Opening::Write) {
-            // `call` returns it.
+            // Save the error, which is reported when the command finishes.
             self.access.refused_write = Some(error);
             return;
         }
 
         debug_assert!(
-            // A shard may be split while a command runs on another thread. Its effects are refused then.
+            // A shard may be split while a command runs on another thread, in which case its writes
+            // are rejected later.
             self.data().is_sharded()
                 || self.data().write_queues.queue_of(key) == self.call.queue_id,
             "the key belongs to the queue of the command"
@@ -204,7 +210,8 @@ impl Context<'_, '_> {
         debug_assert!(!self.queue().locks().cover(key), "a command waits for locked keys");
         self.work().stay_on_thread();
         if self.data().eviction.uses.kept() == Kept::Counts && !self.access.has_looked_up {
-            // `SET` also uses the key that it replaces. For other policies, it is young anyway.
+            // Under LFU, overwriting a key without reading it counts as an access. Other policies
+            // already treat a newly written key as recent.
             self.note_use(key);
         }
         let notes = self.is_noted().then(|| self.notes_of_record(key, effect, events));
@@ -223,7 +230,8 @@ impl Context<'_, '_> {
         }
         if let Some(mut notes) = notes {
             if staged == Staged::Replaced {
-                // Each operation has one author.
+                // An operation has only one author, which was recorded with the operation being
+                // replaced.
                 notes.retain(|note| !matches!(note, Note::Author { .. }));
             }
             state.annotate(notes);
@@ -232,8 +240,8 @@ impl Context<'_, '_> {
         self.depend_on(batch);
     }
 
-    /// Publishes a change of the large collection `id` at `key`, if only elements were written and not
-    /// the root.
+    /// Notifies watchers, subscribers and replicas of a change to the large collection at `key`
+    /// that did not rewrite its root.
     pub(super) fn note_change(
         &mut self,
         key: &[u8],
@@ -261,8 +269,8 @@ impl Context<'_, '_> {
             return;
         }
         if state.gathered().0 == 0 {
-            // The command has changed nothing, such as `HSET` with the same value. But notes are sent
-            // with a batch.
+            // The command changed nothing, like `HSET` with the same value, but notifications need
+            // a batch to carry them, so rewrite the owner record.
             stage_owner(state, id, (keyspace, key));
         }
         state.annotate(notes);
@@ -270,14 +278,14 @@ impl Context<'_, '_> {
         self.depend_on(batch);
     }
 
-    /// Whether clients may be notified of the command's writes.
+    /// Returns whether the command's writes may need to notify clients.
     #[inline]
     fn is_noted(&self) -> bool {
         self.access.data.events() != KeyEvents::NONE || self.caller.author.is_some()
     }
 
-    /// The notes for a write of the record of `key`. Adds `new` if it creates the key, and leaves out the
-    /// events if it removes a missing key.
+    /// Builds the notifications for a write to `key`. Adds the `new` event if the key is created,
+    /// and omits all events if a missing key is removed.
     #[cold]
     fn notes_of_record(&mut self, key: &[u8], effect: Effect<'_>, events: &[Event]) -> Vec<Note> {
         let is_removed = effect == Effect::Remove;
@@ -286,12 +294,12 @@ impl Context<'_, '_> {
         match (is_absent, is_removed) {
             (false, _) => self.notes_of(key, events),
             (true, false) => self.notes_of(key, &[&[NEW], events].concat()),
-            // A value whose deadline has passed removes its key, which may not exist.
+            // Writing an already expired value becomes a removal, even if the key does not exist.
             (true, true) => self.notes_of(key, &[]),
         }
     }
 
-    /// What clients are notified of once a write is committed.
+    /// Builds the notifications that clients receive once a write is committed.
     #[cold]
     fn notes_of(&self, key: &[u8], events: &[Event]) -> Vec<Note> {
         let mut notes = Vec::new();
@@ -306,7 +314,7 @@ impl Context<'_, '_> {
         notes
     }
 
-    /// Publishes another event of the write that was staged last.
+    /// Attaches an additional keyspace event to the most recently staged write.
     pub(super) fn note_event(&mut self, key: &[u8], (class, event): Event) {
         if self.is_noted() {
             let mut notes = Vec::new();
@@ -318,13 +326,13 @@ impl Context<'_, '_> {
     }
 }
 
-/// Whether a value is one record of several kilobytes.
+/// Returns whether a value is a single record of at least several kilobytes.
 pub(super) fn is_long(value: &Value) -> bool {
     value.bytes.len() >= elements::SHORTEST_DIVIDED
 }
 
-/// Writes the owner of a large collection, from which the server recognizes that the collection was
-/// deleted.
+/// Stages the owner record that links a large collection to its key. The sweep uses it to detect
+/// that the collection has been deleted.
 pub(crate) fn stage_owner(
     state: &mut State,
     id: CollectionId,

@@ -1,4 +1,5 @@
-//! Removes the records of deleted collections. One batch takes many small ones, or a part of a large one.
+//! Removes the records of deleted collections. One batch covers either many small collections or
+//! part of a large one.
 
 use aryavarth_types::elements::{CollectionId, Part, read_owner};
 use aryavarth_types::types::{ValueType, is_root};
@@ -9,21 +10,25 @@ use crate::bookkeeping::Bookkeeping;
 use crate::error::CommandError;
 use crate::sweep::{REMOVAL_BYTES, batch_limit, queue_of};
 
-/// Maximum number of collections in one batch. They are checked while the queue is locked.
+/// Maximum number of collections per batch, which bounds the checks made while the write queue is
+/// locked.
 pub(super) const COLLECTIONS_AT_ONCE: usize = 128;
 
-/// What the store says about the root of a collection.
+/// Whether a collection's key still holds its root record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Root {
-    /// The key has no root, or another one. An expired root counts only once its record is removed.
+    /// The key is gone or holds a different value. An expired root counts as missing only once its
+    /// record has been removed.
     Missing,
     Of(ValueType),
-    /// It keeps the elements: a later release may have written it.
+    /// The root is not recognized. The elements are kept, because a later release may have written
+    /// them.
     Unknown,
 }
 
 impl Root {
-    /// `owner` is the value of [`Part::Owner`], or empty without one.
+    /// Looks up a collection's root. `owner` is the value of its [`Part::Owner`] record, or empty
+    /// if it has none.
     pub(super) fn read(data: &Data, id: CollectionId, owner: &[u8]) -> Result<Root, CommandError> {
         let Some((keyspace, key)) = read_owner(owner) else { return Ok(Root::Missing) };
         let Some(of_key) = data.databases.numbered(keyspace) else { return Ok(Root::Unknown) };
@@ -44,9 +49,9 @@ pub(crate) struct Removal {
     pub batch: Option<Bookkeeping>,
     /// Number of records that the batch removes.
     pub records: usize,
-    /// The collection that may have further records.
+    /// The collection that was cut off by the batch limit and may have more records.
     pub unfinished: Option<CollectionId>,
-    /// Why a collection was skipped.
+    /// The error that caused a collection to be skipped, if any.
     pub failure: Option<CommandError>,
 }
 
@@ -56,8 +61,8 @@ impl Removal {
     }
 }
 
-/// Takes at least one collection from the end of `candidates`, and more while they have the same queue.
-/// Removes the records of those that are deleted, and that no other writer may use.
+/// Pops one or more collections that share a write queue from `candidates`, and removes the records
+/// of those that are deleted and not in use by another writer.
 pub(crate) fn remove_some(data: &Data, candidates: &mut Vec<CollectionId>) -> Removal {
     let mut removal = Removal::default();
     let Some(&last) = candidates.last() else { return removal };
@@ -79,7 +84,7 @@ pub(crate) fn remove_some(data: &Data, candidates: &mut Vec<CollectionId>) -> Re
     }
     let term = state.term();
     found.retain(|(id, _)| removal.unless_failed(is_removable(data, &mut state, *id)));
-    // Another leader may have moved a root between the reads.
+    // Recheck leadership, because another leader could have moved a root between the reads.
     if found.is_empty() || !data.leads(&mut state) || state.term() != term {
         return removal;
     }
@@ -89,7 +94,8 @@ pub(crate) fn remove_some(data: &Data, candidates: &mut Vec<CollectionId>) -> Re
     let batch = Bookkeeping::stage(data, state, |state| {
         for (id, keys) in &found {
             keys.iter().for_each(|key| state.stage_element(key, None));
-            // The cached length is now wrong. A backup that is being restored may add such elements again.
+            // Invalidate the cached length, because restoring a backup may bring this collection
+            // back.
             state.drop_summary(*id);
         }
     });
@@ -101,8 +107,8 @@ pub(crate) fn remove_some(data: &Data, candidates: &mut Vec<CollectionId>) -> Re
     }
 }
 
-/// The first keys of a collection, or none if it has a root. Loads all that [`is_removable`] reads, so
-/// that nothing waits for the disk while the queue is locked.
+/// Returns the first element keys of a collection, or nothing if it still has a root. Also preloads
+/// the records that [`is_removable`] reads, to avoid disk I/O while the queue is locked.
 fn keys_without_root(
     data: &Data,
     id: CollectionId,
@@ -125,13 +131,14 @@ fn keys_without_root(
     Ok(keys)
 }
 
-/// Returns how many elements a key counts as in the limit of a batch. A tombstone contains its key.
+/// Returns how many elements a key counts as towards the batch limit. Long keys count as several,
+/// because a tombstone contains its key.
 fn weight(key: &[u8]) -> usize {
     1 + key.len() / REMOVAL_BYTES
 }
 
-/// Whether a collection is deleted, and not in use. An uncommitted removal does not count, because it
-/// may fail. A backup that is being restored may have brought the root back.
+/// Returns whether a collection is deleted and not in use. An uncommitted deletion does not count,
+/// because it may fail. The root is read again because a restore may have brought it back.
 fn is_removable(data: &Data, state: &mut State, id: CollectionId) -> Result<bool, CommandError> {
     let key = id.key(Part::Owner, &[]);
     let has_moved = data.write_queues.queue_of(&key) != state.queue_id();

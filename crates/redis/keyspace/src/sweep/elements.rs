@@ -1,4 +1,4 @@
-//! Reads and removes single elements of a collection that still has its key.
+//! Helpers that let the sweep read and remove individual elements of a live collection.
 
 use std::ops::Range;
 
@@ -11,7 +11,7 @@ use crate::blocks::{Change, Committed, Copied, Editor, Stretch};
 use crate::bookkeeping::Bookkeeping;
 use crate::error::CommandError;
 
-/// The keys of up to `most` committed elements in a range, and whether further ones may follow.
+/// Returns the keys of up to `most` committed elements in a range, and whether more may follow.
 pub(super) fn keys_in(
     data: &Data,
     keys: &Range<Vec<u8>>,
@@ -19,14 +19,15 @@ pub(super) fn keys_in(
 ) -> Result<(Vec<Vec<u8>>, bool), CommandError> {
     let mut stretch = Stretch::default();
     let (has_more, _) = Committed::of(data.databases.elements()).read(None, |blocks| {
-        // Most ranges are empty, and a count allocates nothing.
+        // Count first, because most ranges are empty and counting does not allocate.
         let keys = (&keys.start[..], &keys.end[..]);
         Ok(blocks.count(keys)? > 0 && blocks.scan(keys, RangeEnd::Start, most, &mut stretch)?)
     })?;
     Ok((stretch.iter().map(Copied::key).collect(), has_more))
 }
 
-/// Passes the value of an element to `take`. It may be called twice; the last result counts.
+/// Passes the value of an element to `take`. If `take` is called twice, its last result is
+/// returned.
 pub(super) fn read<R>(
     data: &Data,
     changed: Option<ChangedRecords<'_>>,
@@ -39,7 +40,8 @@ pub(super) fn read<R>(
     Ok(taken.filter(|_| exists))
 }
 
-/// Proposes the removal of elements, and what `annotate` adds. `None` if all are removed already.
+/// Proposes a batch that removes elements, with any notes added by `annotate`. Returns `None` if
+/// they have all been removed already.
 pub(super) fn remove(
     data: &Data,
     mut state: impl std::ops::DerefMut<Target = State>,

@@ -5,9 +5,10 @@
 //!                                └ now
 //! ```
 //!
-//! A small hash loses its expired fields with its next change. A large one may have millions of them,
-//! and a change writes only a few fields. The event `hexpired` of a large hash is published here, once
-//! for each batch, and that of a small one by `notify::deadlines`.
+//! A small hash drops its expired fields the next time it is written. A large hash cannot, because
+//! it may have millions of them and a write touches only a few fields. This module publishes the
+//! `hexpired` event for a large hash once per batch, while `notify::deadlines` does so for small
+//! hashes.
 
 use aryavarth_resp::{Command, cmd};
 use aryavarth_settings::KeyEvents;
@@ -23,7 +24,8 @@ use crate::changes::records;
 use crate::error::CommandError;
 use crate::sweep::{batch_limit, lock};
 
-/// Maximum number of fields that one batch removes. They are checked while the queue is locked.
+/// Maximum number of fields per batch, which bounds the checks made while the write queue is
+/// locked.
 const AT_ONCE: usize = 128;
 
 pub(super) struct Removal {
@@ -35,7 +37,7 @@ pub(super) struct Removal {
 
 /// Removes some expired fields of a collection, if there are any.
 pub(super) fn remove_some(data: &Data, id: CollectionId) -> Result<Option<Removal>, CommandError> {
-    // A field has several elements.
+    // Halve the limit, because each expiring field is stored as two elements.
     let limit = batch_limit(data, id).div_ceil(2).min(AT_ONCE);
     let next = data.store.now().0.saturating_add(1).to_be_bytes();
     let range = id.key(Part::Deadlines, &[])..id.key(Part::Deadlines, &next);
@@ -43,7 +45,7 @@ pub(super) fn remove_some(data: &Data, id: CollectionId) -> Result<Option<Remova
     if expired.is_empty() {
         return Ok(None);
     }
-    // Loads the fields into memory, so that nothing waits for the disk while the queue is locked.
+    // Preload the fields, so that nothing blocks on the disk while the queue is locked.
     for key in &expired {
         elements_of_field(data, None, id, key)?;
     }
@@ -54,12 +56,14 @@ pub(super) fn remove_some(data: &Data, id: CollectionId) -> Result<Option<Remova
     for key in &expired {
         removed.extend(elements_of_field(data, state.changed_records(id), id, key)?);
     }
-    // Another leader may have changed the hash while it was read.
+    // Recheck leadership, because another leader could have changed the hash while it was being
+    // read.
     if removed.is_empty() || !data.leads(&mut state) || state.term() != term {
         return Ok(None);
     }
     let batch = elements::remove(data, state, (id, &removed), |state| {
-        // Some removed elements may only be earlier deadlines of fields that still exist.
+        // Notify only if a field is removed, rather than just a stale deadline record of a field
+        // that still exists.
         if removed.iter().any(|key| ElementRef { key, value: &[] }.is_in(Part::Expiring)) {
             state.annotate(notes);
         }
@@ -72,7 +76,7 @@ pub(super) fn remove_some(data: &Data, id: CollectionId) -> Result<Option<Remova
     Ok(batch.map(|batch| Removal { batch, fields: expired.len(), has_more }))
 }
 
-/// Describes the removal of these elements as `HDEL`, if a key still has the collection.
+/// Describes the removed fields to replicas as an `HDEL`, if the collection still belongs to a key.
 fn describe(
     data: &Data,
     state: &mut State,
@@ -96,8 +100,8 @@ fn describe(
     Ok(())
 }
 
-/// The notifications for the key of a hash that loses expired fields. Empty if the whole hash has expired:
-/// its key has other events.
+/// Returns the notifications for a hash whose fields have expired. There are none if the whole hash
+/// has expired, because its key then gets its own events.
 fn notes(data: &Data, id: CollectionId) -> Result<Vec<Note>, CommandError> {
     let mut notes = Vec::new();
     let observed = data.write_queues.observed();
@@ -113,7 +117,8 @@ fn notes(data: &Data, id: CollectionId) -> Result<Vec<Note>, CommandError> {
     let root = reader.read(key, |entry| CollectionId::of_root(entry.value))?;
     if root.flatten() == Some(id) {
         if observed.wants_all() {
-            // Clients that track the key learn of it, and `describe` covers the change.
+            // Invalidate the key for tracking clients, and mark the change as covered by
+            // `describe`.
             notes.extend([Note::Changed { keyspace, key: key.into() }, Note::CoveredElements]);
         }
         observed.note_event(&mut notes, KeyEvents::HASH, "hexpired", database, key);
@@ -121,8 +126,8 @@ fn notes(data: &Data, id: CollectionId) -> Result<Vec<Note>, CommandError> {
     Ok(notes)
 }
 
-/// The keys of the elements that a field has left behind. `expired` is the one in [`Part::Deadlines`].
-/// Empty if the field has changed since that was read.
+/// Returns the element keys to remove for an expired field, given its key in [`Part::Deadlines`].
+/// The result is empty if the field has changed since that key was read.
 fn elements_of_field(
     data: &Data,
     changed: Option<ChangedRecords<'_>>,

@@ -1,22 +1,24 @@
-//! Removes the elements of deleted large collections: a garbage collector for elements.
+//! The background sweep, which garbage-collects the elements of deleted large collections.
+//!
+//! Deleting, replacing or expiring a collection removes only its root record, so it takes constant
+//! time regardless of the number of elements. The sweep later finds the orphaned elements and
+//! removes them. It can be interrupted at any point, because the next sweep finds whatever is left.
 //!
 //! ```text
 //!  DEL key ─▶ removes the root: one record
 //!  sweep   ─▶ finds collections whose key has no root, or another one ─▶ removes their elements
 //! ```
 //!
-//! So deleting, replacing or expiring a collection takes the same time for any number of elements. A
-//! sweep may stop at any moment: the next one continues.
+//! Checking a live collection costs one index search and one read of its root, without a lock. A
+//! sweep starts early if the number of records has grown by half. This bounds the garbage at any
+//! deletion rate that the removals can keep up with, at an amortized cost of a few visits per new
+//! record.
 //!
-//! A live collection costs one search and the read of its root, without a lock. The next sweep begins
-//! early if the records have grown by half. So the garbage is bounded at any rate of deletions that
-//! the removals can match, and each new record pays for a few visits.
+//! In a cluster, each shard's leader sweeps its collections. The removals go through the shard's
+//! log, so all replicas stay identical.
 //!
-//! In a cluster, the leader of a shard removes the elements of its collections. The removals are in
-//! the log of the shard, so all replicas remain the same.
-//!
-//! A sweep also removes the expired fields of the large hashes that it finds, and
-//! the pending entries of removed groups of large streams.
+//! The sweep also removes the expired fields of large hashes, and the pending entries of deleted
+//! consumer groups in large streams.
 
 pub(crate) mod deleted;
 mod elements;
@@ -43,22 +45,23 @@ use crate::error::CommandError;
 
 /// Minimum time between two sweeps.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The time between two sweeps is at least this multiple of the time for which a sweep works.
+/// The pause between two sweeps, as a multiple of the time that the last one spent working.
 const PAUSE_FACTOR: u32 = 50;
-/// The multiple for a full disk, where writes are refused until deleted collections have been swept.
+/// The pause between sweeps on a full disk, as a multiple of their working time. It is short
+/// because writes are rejected until deleted collections have been swept.
 const PAUSE_FACTOR_ON_FULL_DISK: u32 = 4;
 /// Maximum time between two sweeps if the first one has removed something. Otherwise clients could
 /// delete elements faster than sweeps remove them.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// Maximum number of elements that one batch removes.
 pub const AT_ONCE: usize = 512;
-/// Bytes that the removal of an element writes at most, unless its name is longer than that.
+/// Upper bound on the bytes written to remove one element, unless its name alone is longer.
 const REMOVAL_BYTES: usize = 1 << 10;
 
-/// Starts the thread. It ends with the server.
+/// Spawns the sweep thread, which exits when the server shuts down.
 ///
 /// # Errors
-/// If the operating system refuses a thread.
+/// Fails if the operating system cannot create the thread.
 pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
     let data = Arc::downgrade(data);
     std::thread::Builder::new().name("aryavarth-elements".to_owned()).spawn(move || {
@@ -69,8 +72,8 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
         while let Some(data) =
             Weak::upgrade(&data).filter(|data| !data.shutdown.is_requested_within(PAUSE))
         {
-            // Writes are refused until the elements of deleted collections have left a full index,
-            // or files that fill the memory.
+            // Sweep immediately if the index or the in-memory files are full, because writes are
+            // rejected until the garbage is gone.
             let is_full = data.is_index_full() || data.limit.files_fill_memory();
             let is_refusing = data.exceeds_limit() && is_full;
             let is_urgent = is_refusing && version != Some(data.last_version());
@@ -93,7 +96,8 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
                 waited += clock::monotonic().saturating_sub(proposed);
                 batches += 1;
             }
-            // Records that were added meanwhile count as growth: the sweep may have missed them.
+            // Records added during the sweep count as growth, because the sweep may have missed
+            // them.
             kept = records.saturating_sub(sweep.removed);
             sweep.end();
             let now = clock::monotonic();
@@ -112,14 +116,14 @@ fn lacks_disk_space(data: &Data) -> bool {
     data.store.fullness() >= Fullness::Tight || queues.in_use().into_iter().any(has_refused)
 }
 
-/// The time until the next sweep. The last one has removed elements in this number of batches, and
-/// `worked` does not include the time for which it waited for them.
+/// Returns the delay before the next sweep, given how many `batches` the last one proposed and how
+/// long it `worked`, excluding waits for commits.
 fn pause_after(worked: Duration, batches: u64) -> Duration {
     let pause = (worked * PAUSE_FACTOR).max(PAUSE);
     if batches > 0 { pause.min(MAX_PAUSE) } else { pause }
 }
 
-/// Runs the sweeps as a task of a simulated machine.
+/// Runs the sweep loop as an async task on a simulated machine.
 #[cfg(feature = "simulated-cluster")]
 pub async fn run_simulated(data: Weak<Data>) {
     loop {
@@ -139,18 +143,19 @@ pub async fn run_simulated(data: Weak<Data>) {
 struct Sweep {
     /// The key from which the sweep continues. `None` after the last collection.
     from: Option<Bound<Vec<u8>>>,
-    /// The last visited collection, if it is a hash. The next search shows whether it has deadlines.
+    /// The last visited collection, if it is a hash. The next index search reveals whether it has
+    /// expiring fields.
     hash: Option<CollectionId>,
-    /// Collections without a root, until their queue has enough for a batch.
+    /// Collections without a root, buffered per write queue until there are enough to fill a batch.
     rootless: BTreeMap<QueueId, Vec<CollectionId>>,
-    /// Those that are removed next.
+    /// The deleted collections whose elements are removed next.
     due: Vec<CollectionId>,
     unfinished: Option<Unfinished>,
     /// Number of expired fields that may be removed before the sweep waits for a batch.
     unawaited_fields: usize,
-    /// Number of removed records of deleted collections.
+    /// Number of records that this sweep has removed from deleted collections.
     removed: u64,
-    /// The first failure, because of which some elements remain.
+    /// The first error that prevented this sweep from removing some elements.
     failure: Option<CommandError>,
 }
 
@@ -177,8 +182,8 @@ impl Sweep {
         }
     }
 
-    /// Removes some elements that no command sees. The caller must wait until the batch has
-    /// completed. `None` at the end of the sweep.
+    /// Proposes the next batch of garbage removals, which the caller must wait for. Returns `None`
+    /// when the sweep is finished.
     fn remove_next(&mut self, data: &Data) -> Option<Bookkeeping> {
         while !data.shutdown.is_requested() {
             let outcome = match self.unfinished {
@@ -208,8 +213,8 @@ impl Sweep {
         None
     }
 
-    /// Waits only after many fields, so that the removals of small hashes share their commits. If one
-    /// of them fails, the next sweep repeats it.
+    /// Removes expired fields from a hash. A batch to wait for is returned only after many fields,
+    /// so that small hashes share commits. The next sweep retries any removal that fails.
     fn remove_fields(
         &mut self,
         data: &Data,
@@ -234,7 +239,7 @@ impl Sweep {
         removal.batch
     }
 
-    /// Finds the next collection, and notes the work that it may need.
+    /// Finds the next collection and schedules any cleanup that it may need.
     fn visit(&mut self, data: &Data, from: Bound<Vec<u8>>) -> Result<(), CommandError> {
         let first = data.databases.elements().first_in((from, Bound::Unbounded))?;
         let Some(Entry { key, value, .. }) = first else { return Ok(()) };
@@ -295,8 +300,8 @@ fn clear_summaries_of_followed_shards(data: &Data) {
     }
 }
 
-/// Locks the queue of a collection for a removal. `None` if another writer may use it, or another
-/// node leads the shard. A later sweep then continues.
+/// Locks a collection's write queue for a removal. Returns `None` if another writer may be using
+/// the collection or another node leads its shard, leaving the work to a later sweep.
 pub fn lock(data: &Data, id: CollectionId) -> Option<MutexGuard<'_, State>> {
     let queue_id = queue_of(data, id);
     let mut state = data.write_queues.of(queue_id).lock();
@@ -304,8 +309,9 @@ pub fn lock(data: &Data, id: CollectionId) -> Option<MutexGuard<'_, State>> {
     is_free.then_some(state)
 }
 
-/// Maximum number of elements that the next batch removes. It is lower under backpressure, and on a
-/// nearly full disk, where the batch must fit into half of the room for removes.
+/// Returns the maximum number of elements for the next batch to remove. The limit is lower under
+/// backpressure, and on a nearly full disk, where the batch must fit into half of the space
+/// reserved for removals.
 fn batch_limit(data: &Data, id: CollectionId) -> usize {
     let queue_id = queue_of(data, id);
     let limit = data.write_queues.of(queue_id).lock().max_background_effects().min(AT_ONCE);
@@ -354,7 +360,8 @@ mod tests {
         assert!(sweep.remove_next(&data).is_none());
     }
 
-    /// Adds a hash with so many records besides its owner. Its key is its number.
+    /// Adds a large hash with `records` element records plus its owner record, using `number` as
+    /// its key.
     fn add_hash(data: &Data, number: u64, records: usize) -> CollectionId {
         let key = number.to_be_bytes();
         let elements = data.databases.elements();
@@ -405,7 +412,7 @@ mod tests {
     #[test]
     fn elements_remain_if_a_later_release_wrote_their_root() {
         let id = CollectionId::new(aryavarth_topology::Slot::of(b"key"), 1);
-        // A module type, a form of roots, and a tag that this release does not know.
+        // Try an unknown module type, an unknown root format and an unknown value tag.
         for (tag, first_byte) in [(15, 200), (12, 3), (14, 0)] {
             let (data, _) = data_with_log(RefusingLog::new);
             let root = [&[first_byte][..], &id.root()[1..], b"state"].concat();
@@ -422,7 +429,8 @@ mod tests {
         }
     }
 
-    /// A command writes the elements of a new collection before its root.
+    /// A command writes a new collection's elements before its root, so the sweep must not mistake
+    /// them for garbage.
     #[test]
     fn elements_remain_while_a_command_writes_the_collection() {
         let (data, _) = data_with_log(RefusingLog::new);

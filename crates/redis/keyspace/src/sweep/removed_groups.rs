@@ -1,11 +1,11 @@
-//! Removes the pending entries that removed groups and consumers of large streams have left behind.
+//! Cleans up the pending entries left behind by deleted groups and consumers of large streams.
 //!
 //! ```text
 //!  XGROUP DESTROY s g ─▶ removes the group, and adds a removed list: two records
 //!  sweep              ─▶ removes the pending entries of the list, and then the list
 //! ```
 //!
-//! Commands ignore these entries, and never add one to a removed list.
+//! Commands ignore these entries, and never add new ones to a list that is marked as removed.
 
 use std::ops::Range;
 
@@ -18,9 +18,9 @@ use crate::bookkeeping::Bookkeeping;
 use crate::error::CommandError;
 use crate::sweep::{batch_limit, lock};
 
-/// Removes some entries of the removed lists of a stream, if there are any. One batch removes many
-/// short lists: otherwise clients could add lists to a stream faster than batches complete, and the
-/// sweep would never reach the next collection.
+/// Removes a batch of entries from a stream's discarded pending lists, if it has any. One batch
+/// covers many short lists, because clients could otherwise discard lists faster than batches
+/// complete, and the sweep would never reach the next collection.
 pub(super) fn remove_some(
     data: &Data,
     id: CollectionId,
@@ -33,7 +33,7 @@ pub(super) fn remove_some(
         let (from, to) = list.keys();
         let (entries, has_more) =
             elements::keys_in(data, &keys_between(id, &from, &to), limit - keys.len())?;
-        // The list remains as long as some entries may.
+        // Keep the list's removal marker until all its entries are gone.
         keys.extend(entries.into_iter().chain((!has_more).then_some(removed)));
         if keys.len() >= limit {
             break;
@@ -44,13 +44,13 @@ pub(super) fn remove_some(
     }
     let Some(state) = lock(data, id) else { return Ok(None) };
     elements::remove(data, state, (id, &keys), |state| {
-        // The cached number of elements is now wrong.
+        // Invalidate the cached element count.
         state.drop_summary(id);
         Ok(())
     })
 }
 
-/// The keys of a stream whose suffixes are in `from..to`.
+/// Returns the range of a stream's element keys whose suffixes are in `from..to`.
 fn keys_between(id: CollectionId, from: &[u8], to: &[u8]) -> Range<Vec<u8>> {
     id.key(Part::Stream, from)..id.key(Part::Stream, to)
 }
@@ -65,7 +65,7 @@ mod tests {
     use crate::sweep::AT_ONCE;
     use crate::testing::{RefusingLog, data_with_log};
 
-    /// Number of short lists.
+    /// Number of single-entry pending lists in the test.
     const SHORT: u64 = 100;
 
     #[test]
@@ -84,7 +84,8 @@ mod tests {
         }
         let current = PendingList { group: b"g", generation: SHORT + 1 };
         add(ElementKey::Pending(current, StreamId::MIN));
-        // The first batch leaves as many entries of the long list as it removes of the others.
+        // The first batch spends part of its limit on the short lists, so that many entries of the
+        // long list remain.
         for remaining in [2 * SHORT + 2, 1] {
             assert!(remove_some(&data, id).unwrap().is_some());
             assert_eq!(elements.len(), remaining);

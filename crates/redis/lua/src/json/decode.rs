@@ -1,4 +1,4 @@
-//! Parses JSON into values of Lua.
+//! Parses JSON into Lua values.
 
 use crate::number::parse_prefix;
 use crate::stack::{Scalar, Stack, TableSlot};
@@ -26,12 +26,12 @@ enum Token {
     Number(f64),
     Boolean(bool),
     Null,
-    /// The error message.
+    /// Malformed input, with a message that describes the problem.
     Invalid(&'static str),
 }
 
 impl Token {
-    /// The name in messages.
+    /// Returns the name of the token for use in error messages.
     fn name(self) -> &'static str {
         match self {
             Token::ObjectBegin => "T_OBJ_BEGIN",
@@ -50,11 +50,11 @@ impl Token {
     }
 }
 
-/// A token, and where it begins.
+/// A token and its byte offset in the input.
 type Placed = (Token, usize);
 
 impl Parser<'_> {
-    /// Pushes the value of the text.
+    /// Parses the whole input and pushes the resulting value onto the Lua stack.
     pub(super) fn document(mut self) {
         let first = self.next();
         self.value(first);
@@ -64,7 +64,7 @@ impl Parser<'_> {
         }
     }
 
-    /// The byte at the position, or 0 at the end.
+    /// Returns the next byte without consuming it, or 0 at the end of the input.
     fn peek(&self) -> u8 {
         self.text.get(self.position).copied().unwrap_or(0)
     }
@@ -93,7 +93,7 @@ impl Parser<'_> {
         (token, start)
     }
 
-    /// A number, `true`, `false` or `null`.
+    /// Reads a number, `true`, `false` or `null`.
     fn word(&mut self) -> Token {
         let rest = &self.text[self.position..];
         for (word, token) in [
@@ -161,7 +161,8 @@ impl Parser<'_> {
         }
     }
 
-    /// The letter of the escape code at the position, and the length of the code.
+    /// Decodes the `\u` escape at the current position, and returns the character and the length of
+    /// the escape.
     fn unicode(&self) -> Option<(char, usize)> {
         let unit = |start: usize| {
             let code = self.text.get(start..start + 6)?;

@@ -1,4 +1,4 @@
-//! Writes values of Lua as JSON.
+//! Encodes Lua values as JSON.
 
 use std::ops::ControlFlow;
 
@@ -13,7 +13,7 @@ pub(super) struct Writer<'w> {
 }
 
 impl Writer<'_> {
-    /// Writes a value that is in `depth` tables.
+    /// Encodes a value that is nested inside `depth` tables.
     pub(super) fn write(&mut self, value: Slot<'_>, depth: usize) {
         self.stack.count(self.out.len(), 0);
         match value.scalar() {
@@ -30,7 +30,7 @@ impl Writer<'_> {
     }
 
     fn write_string(&mut self, text: &[u8]) {
-        // A character may become six.
+        // Escaping can expand one byte to six, so check the memory limit first.
         let escapes = |byte: &&u8| matches!(byte, 0..=0x1f | 0x7f | b'"' | b'\\' | b'/');
         let escaped = text.iter().filter(escapes).count();
         self.stack.count(self.out.len(), text.len() + 5 * escaped);
@@ -53,7 +53,8 @@ impl Writer<'_> {
         self.out.extend_from_slice(text.as_bytes());
     }
 
-    /// The length of a table if it is an array, which may have gaps.
+    /// Returns the length of `table` if it should be encoded as an array. The array may contain
+    /// holes.
     fn array_length(&self, table: TableSlot<'_>) -> Option<usize> {
         let mut count = 0.0_f64;
         let mut largest = Some(0.0_f64);

@@ -1,12 +1,13 @@
-//! Keeps the small blocks that Lua frees, for its next allocations.
+//! Caches the small blocks that Lua frees, so that later allocations can reuse them.
 //!
-//! The collector frees thousands of closures, tables and strings at once. glibc caches seven of each
-//! size, merges the others, and splits them again for the next scripts.
+//! The garbage collector frees thousands of closures, tables and strings at a time. glibc caches
+//! only seven blocks of each size and coalesces the rest, which it then has to split again for the
+//! next scripts.
 //!
 //! # Invariants
-//! - Each block is an allocation of its own with exactly its size. So the allocator of `mlua` can free
-//!   it, and a live block holds no other memory.
-//! - The first word of a free block points to the next one of its size.
+//! - Each block is a separate allocation of exactly its size, so the `mlua` allocator can free it,
+//!   and a live block pins no other memory.
+//! - The first word of a free block points to the next free block of the same size.
 
 use std::alloc::{self, Layout};
 use std::cell::Cell;
@@ -16,15 +17,15 @@ use mlua::ffi;
 
 type Link = Option<NonNull<u8>>;
 
-/// The longest block that is kept, in bytes: 16 fields of a table.
+/// Size of the largest block that is cached, in bytes. It fits a table with 16 fields.
 const LONGEST: usize = 640;
 
 pub(super) struct FreeLists {
-    /// The first block of each size.
+    /// The head of each free list, indexed by block size.
     first: Box<[Cell<Link>; LONGEST + 1]>,
-    /// Bytes that may still be kept.
+    /// Remaining capacity of the cache, in bytes.
     room: Cell<usize>,
-    /// The size that has last lost a block for lack of room.
+    /// The block size that round-robin eviction visited last.
     evicted: Cell<usize>,
 }
 
@@ -33,7 +34,7 @@ pub(super) fn layout(size: usize) -> Option<Layout> {
 }
 
 impl FreeLists {
-    /// Lists for at most `capacity` bytes.
+    /// Creates empty free lists that hold at most `capacity` bytes in total.
     pub fn new(capacity: usize) -> FreeLists {
         let first = Box::new([const { Cell::new(None) }; LONGEST + 1]);
         FreeLists { first, room: Cell::new(capacity), evicted: Cell::new(0) }
@@ -43,44 +44,49 @@ impl FreeLists {
     pub fn take(&self, size: usize) -> Option<NonNull<u8>> {
         let first = self.first.get(size)?;
         let block = first.get()?;
-        // SAFETY: `free` has written the link.
+        // SAFETY: `free` wrote a link to the start of every block on the list.
         first.set(unsafe { block.cast::<Link>().read() });
         self.room.set(self.room.get() + size);
         #[cfg(all(target_arch = "x86_64", not(miri)))]
         if let Some(next) = first.get() {
             use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-            // SAFETY: every x86-64 CPU has SSE. The next call would wait for the link in this block.
+            // SAFETY: every x86-64 CPU supports SSE. Without the prefetch, the next call would
+            // stall on reading this block's link.
             unsafe { _mm_prefetch::<_MM_HINT_T0>(next.as_ptr().cast()) };
         }
         Some(block)
     }
 
-    /// Keeps a block, or returns it to the global allocator.
+    /// Adds a block to its free list, or returns it to the global allocator if it cannot be cached.
     ///
     /// # Safety
-    /// The block is of the global allocator, has the [`layout`] of `size`, and is not used again.
+    /// The block must come from the global allocator with the [`layout`] for `size`, and must not
+    /// be used again.
     #[inline]
     pub unsafe fn free(&self, block: NonNull<u8>, size: usize) {
         if (size_of::<Link>()..=LONGEST).contains(&size) {
             if let Some(room) = self.room.get().checked_sub(size) {
                 self.room.set(room);
                 let next = self.first[size].replace(Some(block));
-                // SAFETY: as above. The block is long enough, and aligned.
+                // SAFETY: the caller has given up the block, which is large enough and aligned for
+                // a `Link`.
                 return unsafe { block.cast::<Link>().write(next) };
             }
             self.evict();
         }
-        // SAFETY: as above.
+        // SAFETY: the caller guarantees that the block came from the global allocator with this
+        // size and is no longer used.
         unsafe { release(block, size) }
     }
 
-    /// Releases a block of each size in turn. Otherwise sizes that no script needs any more would keep
-    /// all the room.
+    /// Releases one cached block, cycling through the sizes on successive calls. Otherwise, sizes
+    /// that scripts no longer use would occupy the whole cache.
     fn evict(&self) {
         let size = self.evicted.get() % LONGEST + 1;
         self.evicted.set(size);
         if let Some(block) = self.take(size) {
-            // SAFETY: as promised to `free`.
+            // SAFETY: every cached block was passed to `free`, which has the same requirements as
+            // `release`.
             unsafe { release(block, size) }
         }
     }
@@ -88,7 +94,8 @@ impl FreeLists {
     pub fn clear(&self) {
         for size in 0..=LONGEST {
             while let Some(block) = self.take(size) {
-                // SAFETY: as promised to `free`.
+                // SAFETY: every cached block was passed to `free`, which has the same requirements
+                // as `release`.
                 unsafe { release(block, size) }
             }
         }
@@ -101,11 +108,13 @@ impl Drop for FreeLists {
     }
 }
 
+/// Returns a block to the global allocator.
+///
 /// # Safety
-/// As for [`FreeLists::free`].
+/// The requirements of [`FreeLists::free`] apply.
 unsafe fn release(block: NonNull<u8>, size: usize) {
     let layout = layout(size).expect("the block was allocated with it");
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees that the block came from the global allocator with this layout.
     unsafe { alloc::dealloc(block.as_ptr(), layout) }
 }
 
@@ -117,7 +126,7 @@ mod tests {
         for _ in 0..count {
             // SAFETY: the size is not zero.
             let block = NonNull::new(unsafe { alloc::alloc(layout(size).unwrap()) }).unwrap();
-            // SAFETY: it was just allocated so.
+            // SAFETY: the block was just allocated with the layout for `size`.
             unsafe { lists.free(block, size) }
         }
     }

@@ -1,8 +1,9 @@
-//! Scripts that try to end the process, or to run where nothing stops them.
+//! Tests with hostile scripts that try to crash the process or to evade interruption.
 
 use super::*;
 
-/// Defines `fill(spare)`, which takes all memory but about `spare` bytes.
+/// Lua source that defines `fill(spare)`, which allocates all available memory except about `spare`
+/// bytes.
 const FILL: &str = "
     local kept, count, size = {}, 0 for i = 1, 1000 do kept[i] = false end
     local function add() kept[count + 1] = ('x'):rep(size) .. count count = count + 1 end
@@ -120,7 +121,7 @@ fn memory_may_end_at_any_point_of_a_function() {
         "select(2, pcall(bit.band, {})) .. i",
     ] {
         for spare in [64, 256, 1024] {
-            // The garbage makes the collector shrink the table of strings.
+            // Dropping these strings makes the collector shrink Lua's string table.
             let shown = with_little_memory(&format!(
                 "local strings = {{}} for i = 1, 2000 do strings[i] = i .. '' end
                  local work = coroutine.wrap(function()
@@ -133,7 +134,7 @@ fn memory_may_end_at_any_point_of_a_function() {
     }
 }
 
-/// Each defines how `f` calls itself through C.
+/// Lua expressions through which a function `f` calls itself by way of C code.
 const RECURSIONS: [&str; 8] = [
     "('x'):gsub('.', f)",
     "('x'):gsub('.', setmetatable({}, {__index = f}))",
@@ -168,7 +169,7 @@ fn recursion_through_c_fits_the_stack_of_a_thread_for_scripts() {
     });
 }
 
-/// A replica loads the libraries of its source on an ordinary thread, which has 2 MiB.
+/// A replica loads its primary's libraries on an ordinary thread, whose stack is only 2 MiB.
 #[test]
 fn loading_a_library_needs_little_stack() {
     on_stack(3 << 19, || {
@@ -216,7 +217,7 @@ fn any_function_takes_any_arguments() {
         let front: mlua::Table = interpreter.sandbox.visible().raw_get(library).unwrap();
         let table: mlua::Table = front.metatable().unwrap().raw_get("__index").unwrap();
         let names: Vec<String> = table.pairs::<_, mlua::Value>().map(|it| it.unwrap().0).collect();
-        // `rep` would only fill the memory.
+        // Skip `rep`, which would only exhaust memory with these arguments.
         for name in names.iter().filter(|name| *name != "rep") {
             for first in 1..=9 {
                 let body = format!(
@@ -237,6 +238,6 @@ fn any_function_takes_any_arguments() {
 fn an_error_outside_of_a_protected_call_is_a_panic_with_its_message() {
     let interpreter = interpreter();
     let thread = interpreter.lua.current_thread();
-    // SAFETY: the pointer of a thread is its state. The error unwinds as a panic.
+    // SAFETY: a Lua thread's pointer is its `lua_State`, and the error unwinds as a Rust panic.
     unsafe { crate::guards::raise(thread.to_pointer().cast_mut().cast(), c"lost") };
 }

@@ -1,8 +1,9 @@
-//! Memory and time of scripts.
+//! Tests for the memory and time limits of scripts.
 
 use super::*;
 
-/// Rust allocates these, and Lua does not know of them.
+/// Buffers allocated in Rust count against the memory limit, although Lua's allocator never sees
+/// them.
 #[test]
 fn buffers_outside_of_lua_are_limited() {
     let many = "local s, t = ('x'):rep(1000000), {} for i = 1, 200 do t[i] = s end ";
@@ -25,7 +26,8 @@ fn buffers_outside_of_lua_are_limited() {
     assert!(shown.starts_with("ERR The reply is longer than script-memory-limit"), "{shown}");
 }
 
-/// One instruction reads a whole string. So a script that has a long one is checked much more often.
+/// A single instruction can read an entire string, so a script that holds a long string must be
+/// checked much more often.
 #[test]
 fn instructions_that_take_long_are_stopped() {
     for work in [

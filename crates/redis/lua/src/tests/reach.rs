@@ -1,5 +1,6 @@
-//! Walks all values that the globals lead to, also by ways that scripts lack: protected metatables,
-//! the environments of functions, and the upvalues of those in Lua.
+//! Audits every value that is reachable from the sandbox's globals. The walk also follows paths
+//! that scripts cannot: protected metatables, function environments and the upvalues of Lua
+//! functions.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -7,13 +8,14 @@ use mlua::{Function, Lua, StdLib, Table, Value, ffi};
 
 use super::*;
 
-/// The functions of Lua's C code without a guard. Read the source of one before you add it.
+/// The built-in C functions that are exposed without a guard. Read a function's source before
+/// adding it here.
 const UNGUARDED: &str = "\
     abs acos asin assert atan atan2 byte ceil char clock cos cosh create deg error exp floor fmod \
     frexp gcinfo getmetatable getn ipairs ldexp len log log10 max maxn min mod modf next pairs pow \
     rad rawequal rawget running select setmetatable setn sin sinh sqrt status sub tan tanh tonumber \
     tostring type yield";
-/// Our own functions, and the guards.
+/// The functions that this crate implements or guards.
 const OURS: &str = "\
     __index __newindex acl_check_cmd arshift band bnot bor breakpoint bswap bxor call \
     collectgarbage concat debug decode decode_invalid_numbers decode_max_depth dump encode \
@@ -23,11 +25,12 @@ const OURS: &str = "\
     remove rep replicate_commands resume reverse rol ror rshift set_repl setresp sha1hex size sort \
     status_reply tobit tohex unpack unpack_limit unpack_one upper wrap xpcall";
 
-/// The values that a function holds, and the address of its code if that is C.
+/// Returns the values that a function references, and its code address if it is a C function.
 #[expect(clippy::multiple_unsafe_ops_per_block, reason = "functions of C, line by line")]
 fn inspect(lua: &Lua, function: &Function) -> (Vec<Value>, Option<usize>) {
     let mut code = None;
-    // SAFETY: the function is the only value on a stack with 20 free slots. None has more upvalues.
+    // SAFETY: the function is the only value on a stack with 20 free slots, and no function has
+    // more upvalues than that.
     let held: mlua::MultiValue = unsafe {
         lua.exec_raw(function, |state| {
             code = ffi::lua_tocfunction(state, 1).map(|code| code as usize);
@@ -43,7 +46,8 @@ fn inspect(lua: &Lua, function: &Function) -> (Vec<Value>, Option<usize>) {
     (held.into_vec(), code)
 }
 
-/// All functions, each with the key at which it was found, if any, and the address of its code.
+/// Returns every function reachable from `roots`, as the table key under which it was found, if
+/// any, and its code address.
 fn functions(lua: &Lua, roots: Vec<Table>) -> Vec<(Option<String>, Option<usize>)> {
     let mut open: Vec<_> = roots.into_iter().map(|root| (None, Value::Table(root))).collect();
     let mut seen = HashSet::new();
@@ -90,7 +94,7 @@ fn scripts_reach_only_the_listed_functions() {
     let mut unguarded = BTreeSet::new();
     let mut ours = BTreeSet::new();
     for (name, code) in functions(lua, roots.collect()) {
-        // By its code, so that no other name hides a function.
+        // Identify built-in functions by code address, so that an alias cannot hide one.
         let names: Vec<_> = of_lua.iter().filter(|it| code.is_some() && it.1 == code).collect();
         unguarded.extend(names.iter().filter_map(|(name, _)| name.clone()));
         ours.extend(name.filter(|_| names.is_empty()));

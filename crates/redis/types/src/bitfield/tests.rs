@@ -1,4 +1,4 @@
-//! Tests of `BITFIELD`: known answers, and integers read bit by bit.
+//! Tests `BITFIELD` against known results and a bit-by-bit reference model.
 
 use super::super::bits::{self, Bit};
 use super::*;
@@ -60,7 +60,7 @@ fn overflows_of_signed_integers() {
     });
     assert_eq!(run(&mut value, "SET i1 0 1 GET i1 0"), [Some(-1), Some(-1)]);
     value.clear();
-    // Where Redis' own 64 bits overflow.
+    // These values are at the boundary where Redis's own 64-bit arithmetic overflows.
     let text = "OVERFLOW SAT SET i8 0 -9223372036854775808 SET i8 0 -9223372036854775680 GET i8 0";
     assert_eq!(run(&mut value, text), [Some(0), Some(127), Some(-128)]);
 }

@@ -1,4 +1,5 @@
-//! `BITCOUNT` and `BITPOS`: bits in a range of a value, which may be stored in parts.
+//! Implements `BITCOUNT` and `BITPOS` over a range of a value, which may be stored in several
+//! parts.
 //!
 //! ```text
 //!  value    0000 ffff 0000 0000 ffff
@@ -6,21 +7,21 @@
 //!  range         ───────────              needs only the first part
 //! ```
 //!
-//! A whole value is one part, so it gets the same results.
+//! A value stored in one piece is treated as a single part, so both layouts give the same results.
 
 use std::ops::Range;
 
 use super::Bit;
 use crate::range::from_the_front;
 
-/// The unit of a range.
+/// Whether the bounds of a range are in bytes or bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RangeUnit {
     Byte,
     Bit,
 }
 
-/// A range of a value. Both ends are included, and negative ones count from the end of the value.
+/// An inclusive range within a value. Negative bounds count from the end of the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     /// The first byte or bit.
@@ -34,7 +35,7 @@ impl Span {
     /// The whole value.
     pub const ALL: Span = Span { start: 0, end: None, unit: RangeUnit::Byte };
 
-    /// The bits of a value of `length` bytes that are in the range.
+    /// Resolves this span to a range of bit offsets in a value of `length` bytes.
     pub(super) fn bits(self, length: usize) -> Range<u64> {
         let total = match self.unit {
             RangeUnit::Byte => length as i64,
@@ -53,10 +54,10 @@ impl Span {
         }
     }
 
-    /// The bits of a value of `length` bytes that `BITCOUNT` counts.
+    /// Returns the range of bit offsets that `BITCOUNT` examines in a value of `length` bytes.
     pub fn counted_bits(self, length: usize) -> Range<u64> {
-        // As in Redis, a range with two negative ends in the wrong order is always empty here. For
-        // `BITPOS`, both ends may become 0.
+        // As in Redis, `BITCOUNT` always treats two negative bounds in reverse order as an empty
+        // range, whereas `BITPOS` may clamp both to 0.
         match (self.start, self.end) {
             (start @ ..0, Some(end @ ..0)) if start > end => 0..0,
             _ => self.bits(length),
@@ -64,18 +65,18 @@ impl Span {
     }
 }
 
-/// The bytes that contain these bits.
+/// Returns the byte range that covers the given bit range.
 pub fn bytes_with(bits: &Range<u64>) -> Range<usize> {
     (bits.start / 8) as usize..bits.end.div_ceil(8) as usize
 }
 
-/// Number of set bits in `span`.
+/// Returns the number of set bits in `span`.
 pub fn count(value: &[u8], span: Span) -> u64 {
     count_in(value, 0, &span.counted_bits(value.len()))
 }
 
-/// Number of set bits in a part of a value, as far as they are in the range `bits` of the value.
-/// The part begins with byte `at` of the value.
+/// Counts the set bits of `part` that fall within `bits`. The part starts at byte offset `at` of
+/// the value, and `bits` is relative to the whole value.
 pub fn count_in(part: &[u8], at: usize, bits: &Range<u64>) -> u64 {
     let Some(Range { start, end }) = bits_of_part(part, at, bits) else { return 0 };
     let first = (start / 8) as usize;
@@ -86,8 +87,8 @@ pub fn count_in(part: &[u8], at: usize, bits: &Range<u64>) -> u64 {
     whole - u64::from(before.count_ones() + behind.count_ones())
 }
 
-/// The part of the range `bits` that is in a part of the value, counted from the start of that
-/// part. `None` if they do not overlap.
+/// Returns the intersection of `bits` with the part at byte offset `at`, relative to the start of
+/// that part, or `None` if they do not overlap.
 fn bits_of_part(part: &[u8], at: usize, bits: &Range<u64>) -> Option<Range<u64>> {
     let first = at as u64 * 8;
     let start = bits.start.max(first);
@@ -105,43 +106,43 @@ fn ones(count: u32) -> u64 {
     u64::from(count)
 }
 
-/// The position of the first `sought` bit in `span`, counted from the start of the value. `value`
-/// is `None` if the key does not exist.
+/// Returns the offset of the first bit in `span` that equals `sought`, counted from the start of
+/// the value. `value` is `None` if the key does not exist.
 ///
-/// If the span has no end, a clear bit is also found right after the end of the value. A missing
-/// key has a clear bit at 0, and an empty value has none.
+/// If the span is open-ended, a search for a clear bit can also match just past the end of the
+/// value. A missing key has a clear bit at offset 0, whereas an empty value has none.
 pub fn position(value: Option<&[u8]>, sought: Bit, span: Span) -> Option<u64> {
     let Some(value) = value else { return (sought == Bit::Clear).then_some(0) };
     let mut search = Search::new(value.len(), sought, span);
     search.find_in(value, 0).or_else(|| search.behind_parts())
 }
 
-/// Searches for the [`position`] of a bit in a value that is stored in parts, one part after the
-/// other.
+/// An incremental search for the [`position`] of a bit in a value that is stored in parts. The
+/// parts are supplied in order.
 #[derive(Clone, Debug)]
 pub struct Search {
     sought: Bit,
-    /// The bits that were not searched yet.
+    /// The range of bits that remains to be searched.
     rest: Range<u64>,
     /// The result if no bit of the range matches.
     otherwise: Option<u64>,
 }
 
 impl Search {
-    /// A search in a value of `length` bytes.
+    /// Starts a search in a value of `length` bytes.
     pub fn new(length: usize, sought: Bit, span: Span) -> Search {
         let rest = span.bits(length);
         let finds_end = sought == Bit::Clear && span.end.is_none() && !rest.is_empty();
         Search { sought, rest, otherwise: finds_end.then_some(length as u64 * 8) }
     }
 
-    /// The bytes that must be searched.
+    /// Returns the byte range that remains to be searched.
     pub fn bytes(&self) -> Range<usize> {
         bytes_with(&self.rest)
     }
 
-    /// Searches the next part, which begins with byte `at`. Also finds a clear bit between this part
-    /// and the one before it.
+    /// Searches the next part, which starts at byte offset `at`. Any gap since the previous part
+    /// counts as clear bits.
     pub fn find_in(&mut self, part: &[u8], at: usize) -> Option<u64> {
         let first = at as u64 * 8;
         if self.sought == Bit::Clear && self.rest.start < first.min(self.rest.end) {
@@ -154,7 +155,7 @@ impl Search {
         found.map(|found| first + found)
     }
 
-    /// The result if [`find_in`](Search::find_in) has found nothing in any part.
+    /// Returns the final result once [`find_in`](Search::find_in) has found no match in any part.
     pub fn behind_parts(&self) -> Option<u64> {
         match self.sought {
             Bit::Clear if !self.rest.is_empty() => Some(self.rest.start),
@@ -163,7 +164,8 @@ impl Search {
     }
 }
 
-/// The position of the first `sought` bit from `start` on, which must be in the value.
+/// Returns the offset of the first `sought` bit at or after `start`, which must be within the
+/// value.
 fn first_at_or_after(value: &[u8], sought: Bit, start: u64) -> Option<u64> {
     // Inverts the bits if needed, so that the search is always for a set bit.
     let flip = match sought {

@@ -1,4 +1,4 @@
-//! Tests of the commands on bits: known answers, and a model that goes bit by bit.
+//! Tests the bit commands against known results and a bit-by-bit reference model.
 
 use super::*;
 use proptest::prelude::*;
@@ -69,13 +69,14 @@ fn positions() {
     assert_eq!(position(Some(b"\x00\xff\xf0"), Bit::Set, byte(2, None)), Some(16));
     assert_eq!(position(Some(b"\x00\xff\xf0"), Bit::Set, span(7, 15, RangeUnit::Bit)), Some(8));
     assert_eq!(position(Some(b"\x00\x00\x00"), Bit::Set, Span::ALL), None);
-    // All set: the clear bit behind is found unless an end is given.
+    // If all bits are set, the search finds the clear bit just past the value, unless the range has
+    // an explicit end.
     assert_eq!(position(Some(b"\xff\xff"), Bit::Clear, Span::ALL), Some(16));
     assert_eq!(position(Some(b"\xff\xff"), Bit::Clear, byte(1, None)), Some(16));
     assert_eq!(position(Some(b"\xff\xff"), Bit::Clear, byte(0, Some(-1))), None);
     assert_eq!(position(Some(b"\xff\xff"), Bit::Clear, byte(2, None)), None);
     assert_eq!(position(Some(b"\xff\xff"), Bit::Clear, span(3, 99, RangeUnit::Bit)), None);
-    // Nothing there is not the same as nothing in it.
+    // A missing key behaves differently from an empty value.
     assert_eq!(position(None, Bit::Clear, byte(5, Some(6))), Some(0));
     assert_eq!(position(None, Bit::Set, Span::ALL), None);
     assert_eq!(position(Some(b""), Bit::Clear, Span::ALL), None);
@@ -114,7 +115,7 @@ fn combinations() {
     assert_eq!(bits(Operation::Or, &[b"", b""]), b"");
 }
 
-/// Each bit as the definition says.
+/// Computes `BITOP` one bit at a time, as a reference implementation.
 fn combine_slowly(operation: Operation, sources: &[&[u8]]) -> Vec<u8> {
     let length = sources.iter().map(|source| source.len()).max().unwrap_or(0);
     let mut result = vec![0; length];
@@ -147,7 +148,7 @@ fn any_span() -> impl Strategy<Value = Span> {
     })
 }
 
-/// Mostly long runs, so that whole words are skipped.
+/// Generates values that consist mostly of long runs, to exercise the skipping of whole words.
 fn any_value() -> impl Strategy<Value = Vec<u8>> {
     let byte = prop_oneof![5 => Just(0u8), 5 => Just(0xff), 1 => any::<u8>()];
     let run = (byte, 1usize..12).prop_map(|(byte, times)| vec![byte; times]);
@@ -173,7 +174,7 @@ proptest! {
     fn parts_give_the_same_results_as_the_whole_value(
         value in any_value(), span in any_span(), length in 1usize..12,
     ) {
-        // Without the zeros at their ends. A part of only zeros is missing.
+        // Strip the trailing zeros from each part, and omit parts that are all zeros.
         let parts = value.chunks(length).enumerate().filter_map(|(number, part)| {
             let last = part.iter().rposition(|byte| *byte != 0)?;
             Some((&part[..=last], number * length))

@@ -1,5 +1,9 @@
 //! Computes the records that replace a block when one of its elements changes.
 //!
+//! Inserting into a full block splits it. An element added at either end gets a block of its own,
+//! which keeps the blocks of a queue full. An insertion in the middle, or into a part ordered by
+//! hash, splits the block in half.
+//!
 //! ```text
 //!  a full block   b c d e      + f ─▶ b c d e │ f       only the new block is written
 //!                              + a ─▶ a │ b c d e       so the blocks of a queue are full
@@ -12,20 +16,22 @@ use super::format::{self, Block, Item};
 use super::pack::{self, key_between};
 use super::{LONGEST_ITEM, block, capacity, is_hashed};
 
-/// The records of one change. Its buffers serve many changes.
+/// Collects the records to write for one change to a block. Its buffers are reused across changes.
 ///
-/// The functions take a block with its key. They return `None` if it is malformed.
+/// The editing methods take a block together with its key, and return `None` if the block is
+/// malformed.
 #[derive(Debug, Default)]
 pub struct Edit {
     records: WriteBatch,
     bytes: Vec<u8>,
 }
 
-/// What a removal has left of a block.
+/// How full a block is after an element has been removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Filling {
     Enough,
-    /// It has just fallen below a quarter of its capacity, so it should be [merged](Edit::merge).
+    /// The block has just dropped below a quarter of its capacity, so it should be
+    /// [merged](Edit::merge) with a neighbour.
     Low,
 }
 
@@ -40,12 +46,13 @@ impl Edit {
         &self.records
     }
 
-    /// Creates a block with this key.
+    /// Creates a block at `key` that contains only `item`.
     pub fn create(&mut self, key: &[u8], item: Item<'_>) {
         self.write(key, &[item], usize::MAX);
     }
 
-    /// Adds an element, or replaces its value. Then it keeps its arrival.
+    /// Inserts an element or replaces its value, splitting the block if it overflows. A replaced
+    /// element keeps its insertion order.
     pub fn set(&mut self, (key, old): Keyed<'_>, mut item: Item<'_>) -> Option<()> {
         let found = old.search(item.suffix);
         let place = found.map_or_else(|at| at..at, |at| at..at + 1);
@@ -76,7 +83,7 @@ impl Edit {
         Some(())
     }
 
-    /// Removes an element, if the block has it.
+    /// Removes an element from the block, if present.
     pub fn remove(&mut self, (key, old): Keyed<'_>, removed: &[u8]) -> Option<Filling> {
         let Ok(at) = old.search(removed) else { return Some(Filling::Enough) };
         if old.count() == 1 {
@@ -90,7 +97,8 @@ impl Edit {
         Some(if has_fallen { Filling::Low } else { Filling::Enough })
     }
 
-    /// Makes way for a single element: the block loses it, and all elements behind it.
+    /// Splits the block to make room for a standalone element with the suffix `single`. That
+    /// element is removed from the block, and all later elements move to a new block.
     pub fn divide(&mut self, (key, old): Keyed<'_>, single: &[u8]) -> Option<()> {
         let place = old.search(single).map_or_else(|at| at..at, |at| at..at + 1);
         if place.start == old.count() {
@@ -108,7 +116,7 @@ impl Edit {
         Some(())
     }
 
-    /// Joins two neighbours, if that leaves room to grow.
+    /// Merges two adjacent blocks if the result still has room to grow.
     pub fn merge(&mut self, (key, left): Keyed<'_>, (next, right): Keyed<'_>) -> Option<()> {
         let capacity = capacity(key, left.get(0).value) * 3 / 4;
         if left.length() + right.length() <= capacity {
@@ -129,7 +137,8 @@ impl Edit {
     }
 }
 
-/// The elements of blocks. `None` if one is too long to be written again.
+/// Decodes all elements of the given blocks. Returns `None` if an element is too long to be
+/// re-encoded.
 fn decode<'i>(blocks: &[Block<'i>], suffixes: &'i mut Vec<u8>) -> Option<Vec<Item<'i>>> {
     let mut found = Vec::with_capacity(blocks.iter().map(Block::count).sum::<usize>() + 1);
     suffixes.reserve(super::LONGEST);

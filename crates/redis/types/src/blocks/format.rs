@@ -1,4 +1,4 @@
-//! The bytes of a block.
+//! The binary format of a block.
 //!
 //! ```text
 //!  count u8 │ flags u8 │ length u8, prefix │ count × (length of middle u8, of value u8) │ elements
@@ -7,7 +7,10 @@
 //!  flags     bit 7: with arrivals; bit 6: ignored, but set in old stores; bits 0-5: number of zeros
 //! ```
 //!
-//! So a position in a list takes about two bytes, and a search decodes only the elements that it compares.
+//! The prefix and trailing zeros shared by all key suffixes are stored only once, so each element
+//! keeps just the "middle" of its suffix. A list position therefore takes about two bytes. The
+//! optional `arrival` field is the element's insertion order. The table of lengths lets a search
+//! decode only the elements that it compares.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -15,11 +18,11 @@ use std::ops::Range;
 const WITH_ARRIVALS: u8 = 0x80;
 const ZEROS: [u8; 0x3f] = [0; 0x3f];
 const HEADER: usize = 3;
-/// Number of elements that a search compares one after the other.
+/// Binary search switches to a linear scan once no more than this many elements remain.
 const LINEAR: usize = 8;
 const MAX_COUNT: usize = u8::MAX as usize;
 
-/// The place of an element in the order of insertion, if its collection is
+/// An element's position in insertion order, which is tracked only while its collection is
 /// [compact](crate::elements::Compact).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Arrival(pub u16);
@@ -32,7 +35,7 @@ impl Arrival {
     }
 }
 
-/// An element for a block.
+/// An element to be written into a block, with its full key suffix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Item<'i> {
     pub suffix: &'i [u8],
@@ -40,7 +43,8 @@ pub struct Item<'i> {
     pub arrival: Arrival,
 }
 
-/// An element in a block.
+/// An element as stored in a block, whose key suffix lacks the block's shared prefix and trailing
+/// zeros.
 #[derive(Clone, Copy, Debug)]
 pub struct Stored<'b> {
     pub middle: &'b [u8],
@@ -55,12 +59,12 @@ pub struct Block<'b> {
     elements: &'b [u8],
 }
 
-/// What all elements of a block share.
+/// The encoding parameters shared by all elements of a block.
 #[derive(Clone, Copy, Debug)]
 struct Shape<'s> {
     prefix: &'s [u8],
     zeros: usize,
-    /// Bytes of an arrival.
+    /// Width in bytes of each element's insertion order field, or 0 if it is omitted.
     width: usize,
 }
 
@@ -89,7 +93,7 @@ impl Shape<'_> {
 }
 
 impl<'b> Block<'b> {
-    /// `None` if the bytes are malformed.
+    /// Parses an encoded block. Returns `None` if it is malformed.
     #[inline]
     pub fn parse(bytes: &'b [u8]) -> Option<Block<'b>> {
         let (&[count, flags, prefix], rest) = bytes.split_first_chunk()?;
@@ -101,13 +105,13 @@ impl<'b> Block<'b> {
         (count > 0 && block.offset(count.into()) == elements.len()).then_some(block)
     }
 
-    /// Number of elements.
+    /// Returns the number of elements in the block.
     #[inline]
     pub fn count(&self) -> usize {
         self.lengths.len()
     }
 
-    /// Length in bytes.
+    /// Returns the encoded length of the block in bytes.
     pub fn length(&self) -> usize {
         HEADER + self.shape.prefix.len() + 2 * self.count() + self.elements.len()
     }
@@ -125,7 +129,7 @@ impl<'b> Block<'b> {
         sum as usize + lengths.len() * self.shape.width
     }
 
-    /// Takes the first element from `rest`.
+    /// Decodes the first element of `rest` and advances past it.
     #[inline]
     fn take(&self, rest: &mut &'b [u8], [middle, value]: [u8; 2]) -> Stored<'b> {
         let (arrival, bytes) = rest.split_at(self.shape.width);
@@ -135,26 +139,28 @@ impl<'b> Block<'b> {
         Stored { middle, value, arrival: Arrival(arrival.try_into().map_or(0, u16::from_le_bytes)) }
     }
 
-    /// The element with this number, which must exist.
+    /// Returns the element at index `number`, which must be in bounds.
     #[inline]
     pub fn get(&self, number: usize) -> Stored<'b> {
         self.take(&mut &self.elements[self.offset(number)..], self.lengths[number])
     }
 
-    /// The elements with these numbers, which must exist.
+    /// Iterates over the elements in an index range, which must be in bounds.
     #[inline]
     pub fn slice(&self, numbers: Range<usize>) -> impl Iterator<Item = Stored<'b>> {
         let mut rest = &self.elements[self.offset(numbers.start)..];
         self.lengths[numbers].iter().map(move |lengths| self.take(&mut rest, *lengths))
     }
 
-    /// The bytes of these elements. Each ends with its middle and its value.
+    /// Returns the encoded bytes of a range of elements. Each element ends with the unshared part
+    /// of its key suffix, followed by its value.
     #[inline]
     pub fn bytes(&self, numbers: Range<usize>) -> &'b [u8] {
         &self.elements[self.offset(numbers.start)..][..self.bytes_of(numbers)]
     }
 
-    /// What each suffix has before its middle, the number of zeros behind it, and the bytes of an arrival.
+    /// Returns the prefix shared by all key suffixes, the number of trailing zeros they share, and
+    /// the byte width of the insertion order field.
     #[inline]
     pub fn shared(&self) -> (&'b [u8], usize, usize) {
         (self.shape.prefix, self.shape.zeros, self.shape.width)
@@ -164,7 +170,7 @@ impl<'b> Block<'b> {
         self.slice(0..self.count())
     }
 
-    /// Appends the suffix of one of its elements to `into`.
+    /// Reconstructs the full key suffix of an element of this block and appends it to `into`.
     #[inline]
     pub fn write_suffix(&self, element: &Stored<'_>, into: &mut Vec<u8>) {
         for part in [self.shape.prefix, element.middle, &ZEROS[..self.shape.zeros]] {
@@ -174,10 +180,10 @@ impl<'b> Block<'b> {
         }
     }
 
-    /// The number of the element with this suffix.
+    /// Returns the index of the element with this key suffix.
     ///
     /// # Errors
-    /// The number that it would have, if it is missing.
+    /// If there is no such element, returns the index at which it would be inserted.
     #[inline]
     pub fn search(&self, suffix: &[u8]) -> Result<usize, usize> {
         let Shape { prefix, zeros, width } = self.shape;
@@ -185,12 +191,13 @@ impl<'b> Block<'b> {
         if let Some(byte) = prefix.get(shared.len()) {
             return Err(if wanted.first() < Some(byte) { 0 } else { self.count() });
         }
-        // The start of element `low`.
+        // `start` is the byte offset of the element at index `low`.
         let mut low = 0_usize;
         let mut high = self.count();
         let mut start = 0;
         while low < high {
-            // A few comparisons take less time than the sum of the lengths that they would skip.
+            // Scan short ranges linearly, because a few comparisons are cheaper than summing the
+            // lengths of the skipped elements.
             let number = if high - low <= LINEAR { low } else { low.midpoint(high) };
             let at = start + self.bytes_of(low..number) + width;
             let [middle, value] = self.lengths[number].map(usize::from);
@@ -203,13 +210,14 @@ impl<'b> Block<'b> {
         Err(low)
     }
 
-    /// Number of elements whose suffixes are less than `suffix`.
+    /// Returns the number of elements whose key suffix sorts before `suffix`.
     #[inline]
     pub fn rank(&self, suffix: &[u8]) -> usize {
         self.search(suffix).unwrap_or_else(|number| number)
     }
 
-    /// Writes a copy with `item` in place of some elements. `None` if the item needs another shape.
+    /// Writes a copy of the block in which the elements at `numbers` are replaced by `item`.
+    /// Returns `None` if the item does not fit the block's shared encoding.
     pub(super) fn splice(
         &self,
         numbers: Range<usize>,
@@ -238,7 +246,8 @@ impl<'b> Block<'b> {
     }
 }
 
-/// Compares `middle` and so many zeros with `wanted`. Most differ in the first byte.
+/// Compares `middle`, followed by `zeros` zero bytes, with `wanted`. The first byte usually decides
+/// the result.
 #[inline]
 fn compare(middle: &[u8], zeros: usize, wanted: &[u8]) -> Ordering {
     match (middle, wanted) {
@@ -250,14 +259,14 @@ fn compare(middle: &[u8], zeros: usize, wanted: &[u8]) -> Ordering {
     }
 }
 
-/// Number of bytes that two suffixes share at the start.
+/// Returns the length of the common prefix of two byte strings.
 #[inline]
 pub(super) fn common(one: &[u8], other: &[u8]) -> usize {
     one.iter().zip(other).take_while(|(one, other)| one == other).count()
 }
 
-/// Writes a block with as many of the sorted `items` as fit into `capacity` bytes, and at least the
-/// first one. Returns their number.
+/// Encodes a block with as many of the sorted `items` as fit in `capacity` bytes, but at least one.
+/// Returns the number of items written.
 pub(super) fn write(items: &[Item<'_>], capacity: usize, into: &mut Vec<u8>) -> usize {
     let Some(first) = items.first() else { return 0 };
     let mut shape = Shape { prefix: first.suffix, zeros: 0, width: 0 };

@@ -1,4 +1,4 @@
-//! Writes the records of a new collection.
+//! Packs the elements of a new collection into blocks and standalone records.
 
 use std::ops::Range;
 
@@ -8,26 +8,28 @@ use super::format::{self, Arrival, Item, common};
 use super::{LONGEST, accept, are_in_part_of, block, capacity, is_in, single};
 use crate::elements::{CollectionId, Compact, ElementList, Part, part_prefix, suffix};
 
-/// Bytes of elements that are collected before blocks are cut from them.
+/// Number of element bytes to buffer before packing them into blocks.
 const COLLECTED: usize = 64 * LONGEST;
 
-/// Receives the key and the effect of each record.
+/// A callback that receives the key and effect of each record to write.
 pub type Emit<'e> = dyn FnMut(&[u8], Effect<'_>) + 'e;
 
-/// The key of a block that begins with `next`, in the part of `key`: the shortest one behind `before`.
+/// Returns the shortest separator key for a block that starts with the suffix `next` and follows
+/// the suffix `before`. `key` identifies the collection part.
 pub(super) fn key_between(key: &[u8], before: &[u8], next: &[u8]) -> Vec<u8> {
     [part_prefix(key), &next[..next.len().min(common(before, next) + 1)]].concat()
 }
 
-/// Packs elements that come in the order of their keys.
+/// Packs elements that are supplied in key order into blocks.
 #[derive(Default)]
 pub struct SortedPacker {
-    /// The key of the last element.
+    /// The key of the most recently added element.
     last: Vec<u8>,
-    /// The key of the block for the first collected element.
+    /// The key of the block that will hold the first buffered element.
     key: Vec<u8>,
     bytes: Vec<u8>,
-    /// The suffix and the value of each collected element in `bytes`.
+    /// For each buffered element, the ranges of its suffix and value in `bytes`, and its insertion
+    /// order.
     collected: Vec<(Range<usize>, Range<usize>, Arrival)>,
 }
 
@@ -53,13 +55,13 @@ impl SortedPacker {
         self.last = key;
     }
 
-    /// Passes a single element, across which no block may reach.
+    /// Ends the current block at a standalone element, because no block may span one.
     fn pass(&mut self, key: Vec<u8>, emit: &mut Emit<'_>) {
         self.flush(emit);
         self.last = key;
     }
 
-    /// Emits the collected elements. Called at the end.
+    /// Emits the buffered elements as blocks. Must be called after the last element has been added.
     pub fn flush(&mut self, emit: &mut Emit<'_>) {
         let all = &self.bytes;
         let items = self.collected.drain(..).map(|(suffix, value, arrival)| Item {
@@ -68,7 +70,8 @@ impl SortedPacker {
             arrival,
         });
         let items: Vec<_> = items.collect();
-        // A list grows at its ends. Elsewhere, the first insertion would split a full block.
+        // Fill list blocks completely, because lists grow at their ends. Leave slack in other
+        // blocks so that the first insertion does not split them.
         let quarters = if is_in(&self.key, &[Part::Items]) { 4 } else { 3 };
         let capacity = items.first().map_or(0, |it| capacity(&self.key, it.value) * quarters / 4);
         write(&self.key, &items, (capacity, &mut Vec::new()), emit);
@@ -76,7 +79,7 @@ impl SortedPacker {
     }
 }
 
-/// Emits as many blocks as the sorted items need. The first one has this key.
+/// Emits as many blocks as the sorted items need, storing the first under `key`.
 pub(super) fn write(
     key: &[u8],
     mut items: &[Item<'_>],
@@ -92,11 +95,11 @@ pub(super) fn write(
     }
 }
 
-/// Packs elements that come in any order.
+/// Packs elements that are supplied in arbitrary order into blocks.
 pub(super) struct Packer {
     id: CollectionId,
     short: ElementList,
-    /// The places of single elements.
+    /// The keys of the standalone elements, which blocks must not span.
     singles: ElementList,
 }
 
@@ -105,7 +108,7 @@ impl Packer {
         Packer { id, short: ElementList::default(), singles: ElementList::default() }
     }
 
-    /// Emits a long element at once.
+    /// Adds an element. It is buffered if it belongs in a block, and emitted immediately otherwise.
     pub fn add(&mut self, part: Part, suffix: &[u8], value: &[u8], emit: &mut Emit<'_>) {
         let key = self.id.key(part, suffix);
         if accept(&key, value) {
@@ -117,7 +120,7 @@ impl Packer {
         emit(&key, single(&key, Some(value)));
     }
 
-    /// Emits the blocks.
+    /// Sorts the buffered elements and emits them as blocks.
     pub fn finish(mut self, compact: Option<Compact>, emit: &mut Emit<'_>) {
         self.short.sort();
         self.singles.sort();

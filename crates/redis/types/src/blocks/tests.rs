@@ -1,4 +1,4 @@
-//! The bytes of blocks, and how elements are packed into them.
+//! Tests the block format and the packing of elements into blocks.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Reads the elements in the records of a store.
+//! Reads collection elements from a store, unpacking blocks as needed.
 
 use std::ops::Range;
 
@@ -7,7 +7,7 @@ use aryavarth::{Entry, Keyspace, Result, Snapshot, ValueTag};
 use super::{Arrival, Block};
 use crate::elements::{Element, ElementRef, part_prefix, suffix};
 
-/// Calls `show` with each element of a record. `None` if it is a malformed block.
+/// Calls `show` for each element in a record. Returns `None` if the record is a malformed block.
 pub fn each_element(
     record: ElementRef<'_>,
     tag: ValueTag,
@@ -28,7 +28,8 @@ pub fn each_element(
     Some(())
 }
 
-/// The key of the record that has the element with this key, if that exists.
+/// Returns the key of the record that would hold the element `key`: either the enclosing block's
+/// key or `key` itself.
 pub fn find(snapshot: &Snapshot, elements: &Keyspace, key: &[u8]) -> Result<Vec<u8>> {
     if suffix(key).is_empty() {
         return Ok(key.to_vec());
@@ -41,7 +42,8 @@ pub fn find(snapshot: &Snapshot, elements: &Keyspace, key: &[u8]) -> Result<Vec<
     })
 }
 
-/// The elements in a range of keys, with `None` for a malformed block. Later elements follow an error.
+/// Iterates over the elements in a key range, yielding `Ok(None)` for a malformed block. Iteration
+/// continues after an error.
 pub fn elements_in(
     snapshot: &Snapshot,
     elements: &Keyspace,
@@ -52,7 +54,8 @@ pub fn elements_in(
     let records =
         start.err().map(Err).into_iter().chain(snapshot.range(elements, first..range.end.clone()));
     let mut records = records.peekable();
-    // A salvaged store may have an old version of a block, which reaches into the next one.
+    // Cut each block off at the next record's key, because a salvaged store may contain an old
+    // block version that overlaps its successor.
     let bounded = std::iter::from_fn(move || {
         let record = records.next()?;
         let is_block = record.as_ref().is_ok_and(|it| it.tag == ValueTag::BLOCK);

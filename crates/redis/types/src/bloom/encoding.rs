@@ -1,12 +1,13 @@
-//! The forms of a filter. The stored state is also the first piece of `BF.SCANDUMP`; it is little-endian.
+//! Serialization of Bloom filters. The stored state is little-endian and doubles as the first chunk
+//! of `BF.SCANDUMP`.
 //!
 //! ```text
 //!  state   items u64 │ layers u32 │ flags u32 │ expansion u32 │ layer …
 //!  layer   bytes u64 │ bits u64 │ items u64 │ error rate f64 │ bits per item f64 │ hashes u32 │ capacity u64 │ 0 u8
 //! ```
 //!
-//! Early releases of the module hashed with 32 bits, or rounded sizes to powers of two. Their filters have
-//! other flags, and are refused.
+//! Early releases of RedisBloom used 32-bit hashes or rounded sizes to powers of two. Their filters
+//! have different flags and are rejected.
 
 use aryavarth_resp::{Command, cmd};
 
@@ -17,17 +18,18 @@ use crate::rdb::ModuleField::{Body, Double, Unsigned};
 use crate::rdb::{ModuleField, ModuleReader};
 use crate::types::TypeInfo;
 
-/// The flags for exact sizes, and hashes of 64 bits.
+/// The flags of a scalable filter with exact sizes and 64-bit hashes.
 const GROWING: u32 = 0b0101;
 const FIXED: u32 = GROWING | 0b1000;
 
 impl Bloom {
-    /// The command that creates a filter with this state and no bits.
+    /// Returns the command that creates a filter with this state and all bits clear.
     pub fn create_command(key: &[u8], state: &[u8]) -> Command {
         cmd("BF.LOADCHUNK").arg(key).number(1).arg(state)
     }
 
-    /// The command that writes bytes of one layer. Its cursor is one more than their end.
+    /// Returns the command that writes `bytes` at offset `at`, within a single layer. Its cursor
+    /// argument is the end offset plus one.
     pub fn fill_command(key: &[u8], at: usize, bytes: &[u8]) -> Command {
         cmd("BF.LOADCHUNK").arg(key).number((at + bytes.len() + 1) as u64).arg(bytes)
     }
@@ -64,7 +66,8 @@ impl DataType for Bloom {
                 capacity: number(44)?,
             })?;
         }
-        // The remaining fields are derived, so they must match a new encoding.
+        // The remaining fields are derived from the parsed ones, so validate them by re-encoding
+        // the filter.
         (!layers.is_empty() && filter.encode() == state).then_some(filter)
     }
 

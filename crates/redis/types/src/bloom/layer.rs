@@ -1,4 +1,5 @@
-//! A Bloom filter of fixed size. The bits of an item are `first + n · step`, modulo the number of bits.
+//! One fixed-size layer of a Bloom filter. It uses double hashing: an item's bits are at
+//! `first + n · step`, modulo the number of bits.
 
 use std::ops::Range;
 
@@ -13,7 +14,7 @@ const LN_2_SQUARED: f64 = 0.480_453_013_918_201;
 /// Upper bound for the capacity of a layer, so that the sum over all layers cannot overflow.
 const MAX_CAPACITY: u64 = 1 << 50;
 
-/// The two hashes of an item.
+/// The two hashes from which all of an item's bit positions are derived.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Fingerprint {
     first: u64,
@@ -29,18 +30,19 @@ impl Fingerprint {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Layer {
-    /// Where its bits are in the body, in bytes.
+    /// The byte offset of this layer's bit array within the value's body.
     pub start: usize,
     pub length: usize,
     pub items: u64,
     pub capacity: u64,
     pub error_rate: f64,
-    /// The room for each item of the capacity.
+    /// Number of bits allocated per item of capacity.
     pub bits_per_item: f64,
 }
 
 impl Layer {
-    /// The smallest layer with this error rate, in words of 64 bits. It may exceed the limits.
+    /// Creates the smallest layer with this capacity and error rate, rounded up to 64-bit words.
+    /// Size limits are not checked.
     pub fn new(capacity: u64, error_rate: f64) -> Layer {
         let bits_per_item = -error_rate.ln() / LN_2_SQUARED;
         let length = ((capacity as f64 * bits_per_item) as usize).max(1).div_ceil(64) * 8;
@@ -62,7 +64,7 @@ impl Layer {
         self.length as u64 * 8
     }
 
-    /// Number of bits that an item sets.
+    /// Returns the number of hash functions, which is the number of bits that each item sets.
     pub fn hashes(&self) -> u32 {
         (self.bits_per_item * LN_2).ceil() as u32
     }
@@ -88,7 +90,7 @@ impl Layer {
         Ok(())
     }
 
-    /// For each bit of an item: its byte in the body, and its mask.
+    /// Returns the byte offset in the body and the bit mask for each of an item's bits.
     fn places(&self, item: Fingerprint) -> impl Iterator<Item = (usize, u8)> {
         (0..u64::from(self.hashes())).map(move |number| {
             let bit = item.first.wrapping_add(number.wrapping_mul(item.step)) % self.bits();

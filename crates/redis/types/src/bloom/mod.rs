@@ -1,11 +1,11 @@
-//! Bloom filters that grow, with the same bits as those of Redis 8.
+//! Scalable Bloom filters that are bit-for-bit compatible with Redis 8.
 //!
 //! ```text
 //!  body   layer 1 │ layer 2 │ … │ the last layer, which gets new items
 //! ```
 //!
-//! A full layer is followed by one with `expansion` times its capacity and half its error rate. So the
-//! error rates of all layers add up to less than twice that of the first.
+//! When the last layer is full, a new one is added with `expansion` times its capacity and half its
+//! error rate. The error rates of all layers therefore sum to less than twice that of the first.
 
 mod encoding;
 mod layer;
@@ -17,15 +17,16 @@ use std::ops::Range;
 use self::layer::{Fingerprint, Layer};
 use crate::module::{Body, MAX_BODY};
 
-/// Maximum number of layers, and of bits for an item in one layer. No error rate can be halved more often.
+/// Upper bound on both the number of layers and the number of bits an item sets in one layer. An
+/// `f64` error rate cannot be halved more often than this.
 const MAX_HALVINGS: usize = 1075;
 
-/// How a filter is created.
+/// The parameters for creating a Bloom filter.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Parameters {
     pub error_rate: f64,
     pub capacity: u64,
-    /// With 0, the filter does not grow.
+    /// The capacity growth factor from one layer to the next. A value of 0 disables growth.
     pub expansion: u32,
     pub may_grow: bool,
 }
@@ -36,10 +37,10 @@ impl Default for Parameters {
     }
 }
 
-/// A filter without its bits, which are the body.
+/// The metadata of a Bloom filter. Its bit arrays are stored separately, in the value's body.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Bloom {
-    /// At least one.
+    /// The filter's layers, oldest first. There is always at least one.
     layers: Vec<Layer>,
     expansion: u32,
     may_grow: bool,
@@ -52,12 +53,12 @@ pub enum Insertion {
     Present,
     /// The filter has reached its capacity, and may not grow.
     Full,
-    /// Another layer would exceed the limits of a value.
+    /// Adding another layer would exceed the size limits for a value.
     TooLarge,
 }
 
 impl Bloom {
-    /// `None` if the filter would exceed the limits of a value.
+    /// Creates an empty filter. Returns `None` if it would exceed the size limits for a value.
     pub fn new(parameters: Parameters) -> Option<Bloom> {
         let Parameters { error_rate, capacity, expansion, may_grow } = parameters;
         let may_grow = may_grow && expansion > 0;
@@ -89,12 +90,12 @@ impl Bloom {
         last.insert(body, fingerprint).map(|()| Insertion::Added)
     }
 
-    /// Number of items that were added, without those that seemed present.
+    /// Returns the number of items added, excluding those that already appeared to be present.
     pub fn items(&self) -> u64 {
         self.layers.iter().map(|layer| layer.items).sum()
     }
 
-    /// Number of items at which the filter is full, or grows.
+    /// Returns the number of items that the filter can hold before it is full or has to grow.
     pub fn capacity(&self) -> u64 {
         self.layers.iter().map(|layer| layer.capacity).sum()
     }
@@ -103,23 +104,24 @@ impl Bloom {
         self.layers.len()
     }
 
-    /// `None` if the filter does not grow.
+    /// Returns the growth factor, or `None` if the filter does not grow.
     pub fn expansion(&self) -> Option<u32> {
         self.may_grow.then_some(self.expansion)
     }
 
-    /// The bytes of memory that Redis reports for such a filter.
+    /// Returns the memory usage in bytes that Redis would report for this filter.
     pub fn size_in_redis(&self) -> usize {
         32 + 64 * self.layers.len() + self.end()
     }
 
-    /// The bytes of the body from `at` to the end of their layer. `None` behind the body.
+    /// Returns the byte range from offset `at` to the end of the layer containing it, or `None` if
+    /// `at` is past the last layer.
     pub fn rest_of_layer(&self, at: usize) -> Option<Range<usize>> {
         self.layers.iter().map(|layer| at..layer.range().end).find(|rest| !rest.is_empty())
     }
 
     fn has<B: Body>(&self, body: &mut B, fingerprint: Fingerprint) -> Result<bool, B::Error> {
-        // The later layers have more items.
+        // Check the newest layers first, because they hold more items.
         for layer in self.layers.iter().rev() {
             if layer.contains(body, fingerprint)? {
                 return Ok(true);
@@ -132,7 +134,7 @@ impl Bloom {
         self.layers.last().map_or(0, |layer| layer.range().end)
     }
 
-    /// Places a layer behind the others. `None` if it is not valid, or exceeds a limit.
+    /// Appends a layer. Returns `None` if it is invalid or would exceed a limit.
     fn push(&mut self, layer: Layer) -> Option<()> {
         let start = self.end();
         let fits = layer.length <= MAX_BODY - start && self.layers.len() < MAX_HALVINGS;

@@ -1,10 +1,11 @@
-//! Filters on a body in memory. The golden script `bloom.txt` has the replies.
+//! Tests Bloom filters with in-memory bit arrays. Command replies are covered by the golden script
+//! `bloom.txt`.
 
 use super::*;
 use crate::module::DataType;
 use crate::rdb::{self, Object};
 
-/// `DUMP` of RedisBloom 2.8 after `BF.RESERVE a 0.01 10` and `BF.ADD a x`.
+/// The `DUMP` payload produced by RedisBloom 2.8 after `BF.RESERVE a 0.01 10` and `BF.ADD a x`.
 const OF_REDIS: &[u8] =
     b"\x07\x810\x16\xe5\xa2\x89\xbe\xf8\x04\x02\x01\x02\x01\x02\x05\x02\x02\x02\n\
     \x04{\x14\xaeG\xe1zt?\x02\x08\x04\xe9\x86/\xb25\x0e&@\x02@\x80\x02\0\x05\x10\

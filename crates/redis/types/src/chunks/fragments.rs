@@ -1,21 +1,24 @@
-//! Strings that grow in the middle: sparse HyperLogLogs.
+//! Storage for strings that grow in the middle, namely sparse HyperLogLogs.
 //!
-//! An insertion would change all later chunks. Fragments are numbered instead, and the string is
-//! their concatenation. So an insertion writes one fragment, but each read needs all of them.
+//! With chunks keyed by offset, an insertion would change every later chunk. Fragments are instead
+//! numbered sequentially, and the string is their concatenation. An insertion then writes only one
+//! fragment, at the cost of every read needing all of them.
 
 use std::ops::{Range, RangeInclusive};
 
 use super::Changed;
 
-/// The positions in the keys of fragments. They are behind those of all chunks.
+/// The range of positions used in fragment keys. It is above all chunk offsets, so the two cannot
+/// be confused.
 pub const POSITIONS: Range<usize> = 1 << 31..(1 << 31) + LONGEST_STRING.div_ceil(INITIAL);
 pub(super) const LENGTHS: RangeInclusive<usize> = 1..=800;
-/// Maximum length of a fragment after all were cut again, in bytes.
+/// Maximum fragment length in bytes immediately after the whole string has been split anew.
 const INITIAL: usize = 512;
 const LONGEST_STRING: usize = 8 << 10;
 
-/// The fragments that turn `old` into `new`. `stored` has the range of each fragment in `old`; it
-/// is empty if `old` has another form. `None` if fragments cannot store a string of this length.
+/// Returns the fragments to write in order to turn `old` into `new`, or `None` if a string of that
+/// length cannot be stored as fragments. `stored` gives the range of each fragment in `old`, and is
+/// empty if `old` is not fragmented.
 pub fn changed<'n>(old: &[u8], stored: &[Range<usize>], new: &'n [u8]) -> Option<Vec<Changed<'n>>> {
     if !(stored.len().max(1)..=LONGEST_STRING).contains(&new.len()) {
         return None;

@@ -1,4 +1,4 @@
-//! The chunks of a string while a command changes it.
+//! The in-memory view of a chunked string while a command modifies it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -6,12 +6,12 @@ use std::ops::Range;
 use super::{Changed, EXTENT, UNIT, cut, extent_of, unit_of};
 use crate::range::overwrite;
 
-/// A long string, of which only some chunks are loaded. No change removes a chunk.
+/// A long string of which only some chunks are loaded. Modifications never remove a chunk.
 #[derive(Debug, Default)]
 pub struct Chunks {
     /// The length of the whole string.
     length: usize,
-    /// The loaded chunks by their first byte.
+    /// The loaded chunks, keyed by their starting offset.
     loaded: BTreeMap<usize, Chunk>,
     changed_bytes: usize,
 }
@@ -24,30 +24,32 @@ struct Chunk {
 }
 
 impl Chunks {
-    /// [Cuts](cut) a string into chunks of this length. All count as changed.
+    /// [Splits](cut) a string into chunks of `length` bytes and marks them all as changed.
     pub fn of(string: &[u8], length: usize) -> Chunks {
         let mut chunks = Chunks::stored(string.len());
         chunks.add(0, string, length);
         chunks
     }
 
-    /// A string of this length whose chunks are in the store.
+    /// Creates a view of a stored string of `length` bytes, with no chunks loaded yet.
     pub fn stored(length: usize) -> Chunks {
         Chunks { length, ..Chunks::default() }
     }
 
-    /// The length of the whole string.
+    /// Returns the length of the whole string in bytes.
     pub fn length(&self) -> usize {
         self.length
     }
 
-    /// The bytes of the loaded chunk in whose units `byte` is.
+    /// Returns the byte range of the loaded chunk that covers offset `byte`, treating a partial
+    /// last unit as fully covered.
     fn around(&self, byte: usize) -> Option<Range<usize>> {
         let (first, chunk) = self.loaded.range(..=byte).next_back()?;
         Some(*first..first + chunk.bytes.len()).filter(|bytes| bytes.end > unit_of(byte))
     }
 
-    /// The rest of `bytes` from the first unit on that is not loaded.
+    /// Returns the range that must still be loaded, from the first unloaded unit to the end of
+    /// `bytes`.
     pub fn missing(&self, bytes: &Range<usize>) -> Range<usize> {
         let mut at = unit_of(bytes.start);
         while at < bytes.end
@@ -58,18 +60,19 @@ impl Chunks {
         at..bytes.end
     }
 
-    /// Adds a chunk that was read from the store, unless the command has changed it.
+    /// Caches a chunk read from the store, unless the command has already modified that chunk.
     pub fn insert(&mut self, first: usize, bytes: &[u8]) {
         let chunk = self.loaded.entry(first).or_default();
         if !chunk.is_changed {
-            // The capacity lets `APPEND` fill the unit.
+            // Reserve a whole unit so that `APPEND` can fill it without reallocating.
             chunk.bytes = Vec::with_capacity(bytes.len().max(UNIT));
             chunk.bytes.extend_from_slice(bytes);
             chunk.is_stored = true;
         }
     }
 
-    /// The bytes in this range, up to the end of the string. Their chunks must be loaded.
+    /// Reads a byte range, clamped to the end of the string. The chunks that cover it must be
+    /// loaded.
     pub fn read(&self, bytes: Range<usize>) -> Vec<u8> {
         let from = bytes.start.min(self.length);
         let to = bytes.end.min(self.length);
@@ -84,8 +87,8 @@ impl Chunks {
         read
     }
 
-    /// Writes `bytes` from byte `at` on. If the string ends before `at`, zeros fill the gap. The
-    /// chunks in the units of these bytes must be loaded.
+    /// Writes `bytes` at offset `at`, padding with zeros if the string is shorter than that. All
+    /// chunks in the affected units must be loaded.
     pub fn write(&mut self, mut at: usize, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let written = match self.around(at) {
@@ -97,7 +100,8 @@ impl Chunks {
         self.length = self.length.max(at);
     }
 
-    /// Returns how many of the bytes were written: 0 if the chunk had to be split first.
+    /// Writes into an existing chunk. Returns the number of bytes written, which is 0 if the chunk
+    /// had to be split first.
     fn write_in_chunk(&mut self, chunk: Range<usize>, at: usize, bytes: &[u8]) -> usize {
         let part = &bytes[..bytes.len().min(chunk.end.next_multiple_of(UNIT) - at)];
         let offset = at - chunk.start;
@@ -108,24 +112,25 @@ impl Chunks {
             self.change(chunk.start, |old| overwrite(old, offset, part));
             return part.len();
         }
-        // Further appends change only the last unit, so the others stay together.
+        // For an append, split off only the last unit, because further appends will not touch the
+        // earlier ones.
         let kept = if at >= chunk.end { unit_of(offset) } else { UNIT };
         let rest = self.change(chunk.start, |old| old.split_off(kept));
         self.add(chunk.start + kept, &rest, UNIT);
         0
     }
 
-    /// Adds one chunk. Returns how many of the bytes it has.
+    /// Creates one chunk in a gap and returns how many of `bytes` were written to it.
     fn write_in_gap(&mut self, at: usize, bytes: &[u8]) -> usize {
         let next = self.loaded.range(at..).next().map_or(usize::MAX, |(first, _)| *first);
         let end = (at + bytes.len()).min(next).min(extent_of(at) + EXTENT);
-        // An incomplete last unit is a chunk of its own, which the next append can fill.
+        // A partial last unit gets its own chunk, which the next append can fill.
         let end = if unit_of(end) > at { unit_of(end) } else { end };
         self.change(unit_of(at), |new| overwrite(new, at % UNIT, &bytes[..end - at]));
         end - at
     }
 
-    /// Adds the bytes from `at` on as chunks of this length.
+    /// Stores `bytes` at offset `at` as new chunks of `length` bytes each.
     fn add(&mut self, at: usize, bytes: &[u8], length: usize) {
         for (offset, chunk) in cut(bytes, length) {
             self.change(at + offset, |new| *new = chunk.to_vec());
@@ -142,12 +147,12 @@ impl Chunks {
         result
     }
 
-    /// Length of all [changed](Chunks::changed) chunks.
+    /// Returns the total length in bytes of all [changed](Chunks::changed) chunks.
     pub fn changed_bytes(&self) -> usize {
         self.changed_bytes
     }
 
-    /// The chunks that must be written, in order.
+    /// Iterates in offset order over the chunks that must be written back.
     pub fn changed(&self) -> impl Iterator<Item = Changed<'_>> {
         let changed = self.loaded.iter().filter(|(_, chunk)| chunk.is_changed);
         changed.map(|(at, it)| Changed { position: *at, bytes: &it.bytes, is_stored: it.is_stored })

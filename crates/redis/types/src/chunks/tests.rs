@@ -1,4 +1,4 @@
-//! Chunks and fragments beside plain vectors.
+//! Tests chunked and fragmented strings against a plain byte vector as the model.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! Reads the body of a value of a module type in pieces.
+//! Reads the body of a module-type value, such as a Bloom filter, in bounded pieces.
 
 use std::io;
 use std::ops::Range;
@@ -26,7 +26,8 @@ impl<'r> Chunked<'r> {
         Header::of_root(&self.root).expect("the root was checked")
     }
 
-    /// Reads the value at once if it has only one piece.
+    /// Loads the value immediately if it fits in one piece, and otherwise leaves it to be read
+    /// lazily.
     pub(super) fn into_value(self) -> io::Result<Value<'r>> {
         let is_short = self.header().body_length <= PIECE;
         Ok(if is_short { Value::Whole(self.whole()?) } else { Value::Chunked(self) })
@@ -40,7 +41,7 @@ impl<'r> Chunked<'r> {
         self.header().pack(|body| self.fill(0, body))
     }
 
-    /// Calls `take` with the position and the bytes of each piece of a part of the body.
+    /// Reads `range` of the body piece by piece, calling `take` with each piece's offset and bytes.
     pub(crate) fn each_piece(
         &self,
         range: Range<usize>,

@@ -1,4 +1,4 @@
-//! A key of any size as commands of bounded size.
+//! Converts a key of any size into a sequence of bounded-size commands that recreate it.
 
 use std::io;
 
@@ -8,15 +8,15 @@ use super::{Chunked, Key, Large, PIECE, Value, malformed, with_key};
 use crate::hash::LATEST_DEADLINE;
 use crate::rdb::{self, EntryId, ModuleField, Object, Stream};
 
-/// Takes the next command.
+/// A callback that receives each generated command.
 type Add<'a> = dyn FnMut(Command) -> io::Result<()> + 'a;
 
 impl Key<'_> {
-    /// Calls `add` with the commands that create the key, whatever it had before. The key is the first
-    /// argument of each, and deadlines are absolute.
+    /// Calls `add` with the commands that recreate this key, replacing any existing value. The key
+    /// is the first argument of every command, and deadlines are absolute.
     ///
     /// # Errors
-    /// Those of the reader and of `add`.
+    /// Returns any error from reading the value or from `add`.
     pub fn commands(&self, add: &mut Add<'_>) -> io::Result<()> {
         let added = match &self.value {
             Value::Whole(object) => return add(self.restore(object, self.expires_at)),
@@ -24,7 +24,8 @@ impl Key<'_> {
             Value::Chunked(chunked) => self.add_chunks(chunked, add),
         };
         added.map_err(|error| with_key(&self.name, error))?;
-        // Not earlier: the next piece would create an expired key again.
+        // Set the expiration last. Otherwise the key could expire midway and be recreated by the
+        // next piece.
         self.expires_at.map_or(Ok(()), |at| add(self.begin("PEXPIREAT").number(at)))
     }
 
@@ -63,7 +64,8 @@ impl Key<'_> {
         };
         let counters = set_counters(&self.name, &state);
         let Stream { groups, producers, .. } = state;
-        // Groups and producers come first, as only `RESTORE` keeps all that they know.
+        // Restore consumer groups and producers first, because only `RESTORE` preserves their full
+        // state.
         add(self.restore(&Object::Stream(Stream { groups, producers, ..Stream::default() }), None))?;
         large.pieces().try_for_each(|piece| append(&self.name, &piece?, 0, add))?;
         add(counters)
@@ -79,16 +81,17 @@ impl Key<'_> {
     }
 }
 
-/// Calls `add` with the commands that add a piece to the value of `key`.
-/// `offset` is the length of a string so far.
+/// Calls `add` with the commands that append a piece to the value of `key`. For a string, `offset`
+/// is the length written so far.
 ///
 /// # Errors
-/// Those of `add`, or if the piece is of a module type.
+/// Fails if `add` fails or the piece belongs to a module type.
 pub fn append(key: &[u8], piece: &Object, offset: u64, add: &mut Add<'_>) -> io::Result<()> {
     let begin = |name: &str| cmd(name).arg(key);
     match piece {
         Object::String(bytes) => {
-            // Missing bytes are zeros, but the last one determines the length.
+            // Skip leading zeros, which `SETRANGE` fills in, but keep the last byte because it
+            // determines the length.
             let zeros = bytes.iter().take(bytes.len() - 1).take_while(|it| **it == 0).count();
             add(begin("SETRANGE").number(offset + zeros as u64).arg(&bytes[zeros..]))
         }
@@ -116,7 +119,8 @@ pub fn append(key: &[u8], piece: &Object, offset: u64, add: &mut Add<'_>) -> io:
     }
 }
 
-/// The command that gives the stream at `key` the counters of `stream`, after its last entry.
+/// Returns the `XSETID` command that restores the counters of `stream` at `key`. It must run after
+/// the last entry has been added.
 pub fn set_counters(key: &[u8], stream: &Stream) -> Command {
     let command = cmd("XSETID").arg(key).arg(text(stream.last_id)).arg("ENTRIESADDED");
     command.number(stream.entries_added).arg("MAXDELETEDID").arg(text(stream.max_deleted_id))

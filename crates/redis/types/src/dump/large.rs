@@ -14,7 +14,8 @@ use crate::stream::{Block, ElementKey, Sent, Stream, StreamId, piece_of};
 use crate::types::{self, Collection, Exchange, ValueType};
 use crate::validity;
 
-/// A value with elements.
+/// A collection or long string whose elements are stored in separate records and are read from the
+/// snapshot on demand.
 pub struct Large<'r> {
     reader: &'r Reader,
     pub value_type: ValueType,
@@ -39,7 +40,8 @@ impl<'r> Large<'r> {
         large().ok_or_else(malformed)
     }
 
-    /// Reads the value at once if it has only one piece. `None` if it has no elements.
+    /// Loads the value immediately if it fits in one piece, and otherwise leaves it to be read
+    /// lazily. Returns `None` if it has no elements.
     pub(super) fn into_value(self) -> io::Result<Option<Value<'r>>> {
         if let Some(compact) = self.compact {
             let Some(packed) = self.pack_compact(compact)? else { return Ok(None) };
@@ -60,8 +62,9 @@ impl<'r> Large<'r> {
         Ok(whole.map(Value::Whole))
     }
 
-    /// The elements, or the bytes of a string, in order. No piece is empty. Those of a stream have only
-    /// entries, see [`stream_state`](Large::stream_state).
+    /// Iterates over the collection's elements or the string's bytes in non-empty pieces, in order.
+    /// For a stream, the pieces contain only entries, and the rest comes from
+    /// [`stream_state`](Large::stream_state).
     pub fn pieces(&self) -> Box<dyn Iterator<Item = io::Result<Object>> + '_> {
         let range = match self.value_type {
             ValueType::String => return Box::new(self.bytes()),
@@ -85,7 +88,8 @@ impl<'r> Large<'r> {
                 return Ok(None);
             }
             if let Some(object) = self.reader.alive(self.object(piece).ok_or_else(malformed)?) {
-                // The elements of the other types are valid by the way in which they are stored.
+                // Only streams need checking here. For other types, the storage layout already
+                // guarantees valid elements.
                 if let Object::Stream(stream) = &object {
                     stream.entries.checked_last_id().map_err(invalid)?;
                 }
@@ -95,7 +99,8 @@ impl<'r> Large<'r> {
         Box::new(from_fn(move || next().transpose()))
     }
 
-    /// The counters and the groups of a stream, without its entries. `None` for other types.
+    /// Returns a stream's counters and consumer groups without its entries, or `None` if the value
+    /// is not a stream.
     pub fn stream_state(&self) -> io::Result<Option<rdb::Stream>> {
         if self.value_type != ValueType::Stream {
             return Ok(None);
@@ -112,7 +117,7 @@ impl<'r> Large<'r> {
         }
     }
 
-    /// Whether a stream has idempotent producers. Reads at most two elements.
+    /// Returns whether the stream has idempotent producers, reading at most two elements.
     pub(super) fn has_producers(&self) -> io::Result<bool> {
         let first = |(from, to): (Vec<u8>, Vec<u8>)| {
             let range = self.id.key(Part::Stream, &from)..self.id.key(Part::Stream, &to);
@@ -132,7 +137,7 @@ impl<'r> Large<'r> {
         Some(all).filter(|all| !all.is_empty()).map(pack).transpose()
     }
 
-    /// See [`Reader::pack`].
+    /// Packs all elements into one value of at most `limit` bytes. See [`Reader::pack`].
     pub(super) fn pack(&self, limit: usize) -> io::Result<Option<Vec<u8>>> {
         let too_long = || too_long(self.value_type, limit);
         if let Some(compact) = self.compact {
@@ -149,7 +154,7 @@ impl<'r> Large<'r> {
             let element = element?;
             length += match later_piece(&element) {
                 Some(piece) => piece.entries_length(),
-                // Each suffix has 8 bytes that the packed value does not contain.
+                // Each key suffix includes 8 bytes that do not appear in the packed value.
                 None => (element.suffix().len() + element.value.len()).saturating_sub(8),
             };
             if length > limit {
@@ -165,7 +170,7 @@ impl<'r> Large<'r> {
         if packed.len() > limit { Err(too_long()) } else { Ok(Some(packed)) }
     }
 
-    /// The keys of the blocks of a stream.
+    /// Returns the key range that holds the stream's entry blocks.
     fn blocks(&self) -> Range<Vec<u8>> {
         let end = self.id.key(Part::Stream, &ElementKey::Block(StreamId::MAX).behind());
         ElementKey::Block(StreamId::MIN).key_in(self.id)..end
@@ -174,13 +179,13 @@ impl<'r> Large<'r> {
     fn object(&self, elements: Vec<Element>) -> Option<Object> {
         let elements = &mut elements.into_iter();
         match self.value_type {
-            // A part of a stream has no packed form.
+            // A partial stream has no packed representation, so convert it directly.
             ValueType::Stream => Stream::gather(elements).map(Exchange::into_object),
             other => types::unpack(other.tag(), &types::gather(other, elements)?),
         }
     }
 
-    /// The pieces of a string, with zeros for the missing chunks.
+    /// Iterates over a long string in pieces, filling in zeros for chunks that are not stored.
     fn bytes(&self) -> impl Iterator<Item = io::Result<Object>> {
         let mut chunks = self.reader.elements(self.id.range(self.parts));
         let mut start = 0;
@@ -204,7 +209,8 @@ impl<'r> Large<'r> {
     }
 }
 
-/// The element as a piece of a stream's block that an earlier element begins.
+/// Parses the element if it continues a stream block that started in an earlier element, and
+/// returns `None` otherwise.
 fn later_piece(element: &Element) -> Option<Block<'_>> {
     if !element.borrowed().is_in(Part::Stream) {
         return None;

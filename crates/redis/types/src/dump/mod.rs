@@ -1,5 +1,8 @@
-//! Reads all keys of one snapshot of a store, in pieces of bounded size. Each way out uses it: `SAVE`,
-//! replicas, backups and `export`.
+//! Streams all keys from a point-in-time snapshot of a store. Every export path uses this module:
+//! `SAVE`, replica synchronization, backups and `export`.
+//!
+//! To bound memory use, a large value is read in pieces of about 1 MiB. In a backup, for example, a
+//! long list becomes a `RESTORE` of its first piece followed by an `RPUSH` for each further piece.
 //!
 //! ```text
 //!  snapshot ─▶ Reader ─▶ Key ─┬─▶ rdb::RdbWriter     a file or a socket
@@ -7,9 +10,9 @@
 //! ```
 //!
 //! # Invariants
-//! - Deadlines of keys and fields are times of day. Fields that had expired are missing.
-//! - Each value that is returned is [valid](crate::validity), so that every format can read it back.
-//! - One reader gives the same keys and pieces each time.
+//! - The deadlines of keys and fields are wall-clock timestamps. Expired fields are omitted.
+//! - Every returned value is [valid](crate::validity), so it can be read back from every format.
+//! - A given reader yields the same keys and pieces on every pass.
 
 mod chunked;
 mod commands;
@@ -41,57 +44,60 @@ use crate::validity::{self, Defect, InvalidKey};
 
 pub const ALL_SLOTS: RangeInclusive<u16> = 0..=Slot::COUNT - 1;
 
-/// Length of the records of a piece, in bytes. The last record may exceed it.
+/// Target size in bytes of each piece of a large value. The last record in a piece may overshoot
+/// it.
 const PIECE: usize = 1 << 20;
 
-/// A key of a client.
+/// A client-visible key read from the snapshot, with its value and expiration time.
 pub struct Key<'r> {
     pub name: Vec<u8>,
-    /// In milliseconds since 1970.
+    /// The key's expiration time in Unix milliseconds, if it has one.
     pub expires_at: Option<u64>,
     pub value: Value<'r>,
 }
 
 pub enum Value<'r> {
-    /// One record of the store, or a collection that fits into one piece.
+    /// A fully loaded value: either a single record or a collection that fits in one piece.
     Whole(Object),
     Large(Large<'r>),
     Chunked(Chunked<'r>),
 }
 
-/// Errors of the store are the source of the [`io::Error`]s of a reader. For an invalid value, the
-/// source is an [`InvalidKey`].
+/// Reads keys and values from a snapshot of a store. Failures are returned as [`io::Error`]s that
+/// wrap either the store's error or, for an invalid value, an [`InvalidKey`].
 pub struct Reader {
     snapshot: Snapshot,
-    /// `None` if no server has used the store.
+    /// The keyspace that holds the elements of large collections, or `None` if no server has used
+    /// the store.
     elements: Option<Keyspace>,
-    /// By the clock of the store.
+    /// The time of the snapshot according to the store's clock.
     now: UnixMillis,
-    /// Milliseconds by which that clock is ahead of the time of day.
+    /// How far the store's clock is ahead of wall-clock time, in milliseconds.
     deviation: i64,
-    /// The elements that were skipped, by their message. `None` if the first one is an error.
+    /// In salvage mode, the errors for skipped elements, keyed by message. `None` means that an
+    /// unreadable element fails the read.
     unreadable: Option<RefCell<BTreeMap<String, Error>>>,
 }
 
-/// The keyspace with the elements of large collections, if a server has created it.
+/// Returns the keyspace that holds the elements of large collections, if a server has created it.
 ///
 /// # Errors
-/// If the store is closed.
+/// Fails if the store is closed.
 pub fn elements_of(store: &KvStore) -> aryavarth::Result<Option<Keyspace>> {
     let name = ELEMENTS.name;
     let kind = Keyspace::ordered();
     if !store.keyspaces().iter().any(|known| known.name == name && known.kind == kind) {
         return Ok(None);
     }
-    // An application may have a keyspace with this name.
+    // Check the number too, because an application may have its own keyspace with the same name.
     Ok(Some(store.keyspace(name, kind)?).filter(|it| it.number() == ELEMENTS.number))
 }
 
 impl Reader {
-    /// Takes a snapshot.
+    /// Creates a reader over a new snapshot of `store`.
     ///
     /// # Errors
-    /// If the store is closed.
+    /// Fails if the store is closed.
     pub fn new(store: &KvStore) -> aryavarth::Result<Reader> {
         Ok(Reader {
             elements: elements_of(store)?,
@@ -102,22 +108,23 @@ impl Reader {
         })
     }
 
-    /// Skips elements that cannot be read. [`take_unreadable`](Reader::take_unreadable) returns them.
+    /// Makes the reader skip unreadable elements instead of failing. Their errors are available
+    /// from [`take_unreadable`](Reader::take_unreadable).
     pub fn salvaging(self) -> Reader {
         Reader { unreadable: Some(RefCell::default()), ..self }
     }
 
-    /// Why elements were skipped since the last call.
+    /// Returns the errors for the elements skipped since the previous call.
     pub fn take_unreadable(&self) -> Vec<Error> {
         self.unreadable.iter().flat_map(|errors| errors.take().into_values()).collect()
     }
 
-    /// About how many keys there are.
+    /// Returns the approximate number of keys in `keyspace`.
     pub fn count(&self, keyspace: &Keyspace) -> io::Result<u64> {
         self.snapshot.len(keyspace).map_err(io::Error::other)
     }
 
-    /// Each key of clients in these slots, once.
+    /// Iterates over the client-visible keys in the given hash slots, yielding each once.
     pub fn keys<'r>(
         &'r self,
         keyspace: &Keyspace,
@@ -125,7 +132,7 @@ impl Reader {
     ) -> impl Iterator<Item = io::Result<Key<'r>>> + use<'r> {
         let entries = match slots == ALL_SLOTS {
             true => self.snapshot.iter(keyspace),
-            // On a node, the section of a client's key is its slot.
+            // On a cluster node, a client key's section number is its hash slot.
             false => self.snapshot.iter_sections(keyspace, *slots.start()..slots.end() + 1),
         };
         let names = entries.keys();
@@ -141,20 +148,23 @@ impl Reader {
         names.map(read).filter_map(Result::transpose)
     }
 
-    /// The key with this record. `None` if it does not exist for clients.
+    /// Decodes a stored record into a key and its value. Returns `None` if the key is not visible
+    /// to clients.
     pub fn key(&self, entry: Entry) -> io::Result<Option<Key<'_>>> {
         let Entry { key: name, value: bytes, tag, expires_at, .. } = entry;
         if is_reserved(&name) {
             return Ok(None);
         }
-        // An entry has a time of day, but the deadline within a hash is by the clock of the store.
+        // The entry's expiration is in wall-clock time, whereas a deadline stored inside a hash
+        // uses the store's clock.
         let stored = expires_at.map(|at| UnixMillis(at.0.saturating_add_signed(self.deviation)));
         let expires_at = types::key_deadline(tag, &bytes, stored).map(|at| self.time_of_day(at.0));
         let value = self.value(tag, bytes).map_err(|error| with_key(&name, error))?;
         Ok(value.map(|value| Key { name, expires_at, value }))
     }
 
-    /// Reads the value of a record. The pieces of a large one are validated when they are read.
+    /// Reads the value of a record. A large value is validated later, piece by piece, as it is
+    /// read.
     fn value(&self, tag: ValueTag, bytes: Vec<u8>) -> io::Result<Option<Value<'_>>> {
         if let Some((id, totals)) = Totals::of_record(tag, &bytes) {
             let Some(text) = self.document(id, totals)? else { return Ok(None) };
@@ -173,7 +183,7 @@ impl Reader {
         Ok(value)
     }
 
-    /// The number of fields with a deadline in the value of this record.
+    /// Returns the number of hash fields in this record's value that have an expiration time.
     pub fn field_deadlines(&self, entry: &Entry) -> io::Result<u64> {
         if entry.tag != ValueType::Hash.root_tag() {
             return Ok(types::field_deadlines(entry.tag, &entry.value, self.now).len() as u64);
@@ -185,7 +195,7 @@ impl Reader {
         })
     }
 
-    /// Whether this is the record of a stream with idempotent producers.
+    /// Returns whether `entry` is a stream with idempotent producers.
     pub fn has_producers(&self, entry: &Entry) -> io::Result<bool> {
         if entry.tag == ValueType::Stream.root_tag() {
             return Large::of(self, entry.tag, &entry.value)?.has_producers();
@@ -197,15 +207,16 @@ impl Reader {
         }))
     }
 
-    /// All records of a keyspace, as they are stored.
+    /// Iterates over all raw records of a keyspace.
     pub fn entries(&self, keyspace: &Keyspace) -> impl Iterator<Item = io::Result<Entry>> + use<> {
         self.snapshot.iter(keyspace).map(|entry| entry.map_err(io::Error::other))
     }
 
-    /// Packs the large collection with this root into one value. `None` if it has no elements.
+    /// Packs the large collection with this root record into a single value. Returns `None` if it
+    /// has no elements.
     ///
     /// # Errors
-    /// [`ErrorKind::FileTooLarge`] if the value has more than `limit` bytes.
+    /// Fails with [`ErrorKind::FileTooLarge`] if the value would exceed `limit` bytes.
     pub fn pack(&self, tag: ValueTag, root: &[u8], limit: usize) -> io::Result<Option<Vec<u8>>> {
         if !is_module(tag) {
             return Large::of(self, tag, root)?.pack(limit);
@@ -223,7 +234,8 @@ impl Reader {
         }
     }
 
-    /// The text of a JSON document. `None` if a node was skipped: the others form no document.
+    /// Reassembles the text of a JSON document from its nodes. Returns `None` if an unreadable node
+    /// was skipped, because the rest do not form a document.
     fn document(&self, id: CollectionId, totals: Totals) -> io::Result<Option<Vec<u8>>> {
         let mut nodes = Gathered::new(totals);
         for node in self.elements(Gathered::keys(id)) {
@@ -259,7 +271,8 @@ impl Reader {
         })
     }
 
-    /// Removes expired fields and messages, and converts the deadlines of fields. `None` if none is left.
+    /// Removes expired fields and messages, and converts field deadlines to wall-clock time.
+    /// Returns `None` if a hash has no fields left.
     fn alive(&self, mut object: Object) -> Option<Object> {
         if let Object::Hash(fields) = &mut object {
             fields.retain(|field| field.expires_at.is_none_or(|at| at > self.now.0));
@@ -292,7 +305,8 @@ fn malformed() -> io::Error {
     invalid(Defect::Malformed)
 }
 
-/// Turns the error for a [`Defect`] into that for an [`InvalidKey`], and returns others unchanged.
+/// Attaches the key name to a [`Defect`] error, turning it into an [`InvalidKey`]. Other errors are
+/// returned unchanged.
 pub fn with_key(key: &[u8], error: io::Error) -> io::Error {
     match error.downcast::<Defect>() {
         Ok(defect) => {

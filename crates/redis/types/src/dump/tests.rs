@@ -1,4 +1,4 @@
-//! Large values through the reader, and back from what it has written.
+//! Tests that large values survive being dumped and loaded again.
 
 use aryavarth::{Effect, WriteBatch};
 
@@ -7,7 +7,7 @@ use crate::rdb::{self, EntryId, Field, Format, Item, RdbWriter, StreamEntry};
 
 const LATER: u64 = 1 << 45;
 
-/// A store with one key, whose value has a record for each element.
+/// Creates a store with a single key whose value is stored as one record per element.
 fn store_with(object: Object) -> KvStore {
     let store = KvStore::in_memory().unwrap();
     store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered()).unwrap();
@@ -35,7 +35,7 @@ fn store_with(object: Object) -> KvStore {
     store
 }
 
-/// A value of each type with 3 MB.
+/// Returns a value of about 3 MB for each type.
 fn large_values() -> Vec<Object> {
     let texts = || (0..300_u64).map(|number| (number, format!("{number:010000}").into_bytes()));
     let field = |(number, value): (u64, Vec<u8>)| {
@@ -76,7 +76,8 @@ fn large_values() -> Vec<Object> {
     ]
 }
 
-/// Each block has several elements, which must be in the same piece of the dump.
+/// Builds a stream in which each block spans several elements, which the dump must keep in the same
+/// piece.
 fn stream_with_divided_blocks() -> Object {
     let entry = |millis| StreamEntry {
         id: EntryId::new(millis, 0),

@@ -1,7 +1,9 @@
-//! Checks that the records of a large collection agree with each other, for `aryavarth verify`.
+//! Checks that the records of a large collection are mutually consistent, for `aryavarth verify`.
 //!
-//! Checksums do not find a collection whose records were written wrongly. The check reads each element
-//! once, and keeps only sums: two parts that must list the same elements must have the same sum of hashes.
+//! Checksums cannot detect records that were intact but logically wrong when they were written.
+//! This check reads each element once and keeps only running sums. Two parts that must list the
+//! same elements, such as a sorted set's members and its score index, must have the same sum of
+//! hashes.
 
 use aryavarth::{Entry, Keyspace, KeyspaceNumber, UnixMillis};
 use xxhash_rust::xxh3::xxh3_64;
@@ -13,15 +15,16 @@ use crate::stream::StreamTally;
 use crate::types::ValueType;
 use crate::{blocks, chunks};
 
-/// The first thing that is wrong with a collection, as a clause for a message.
+/// Describes the first inconsistency found in a collection, worded as a clause of an error message.
 pub type Contradiction = &'static str;
 
-/// The difference of two multisets, of which one is added and the other one is subtracted.
+/// A checksum for comparing two multisets. Adding the elements of one and subtracting those of the
+/// other gives zero if they are equal.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Balance(u64);
 
 impl Balance {
-    /// Adds an element `times` times. It consists of these pieces.
+    /// Adds `times` occurrences of the element formed by concatenating `pieces`.
     pub(crate) fn add(&mut self, pieces: &[&[u8]], times: u64) {
         self.0 = self.0.wrapping_add(xxh3_64(&pieces.concat()).wrapping_mul(times));
     }
@@ -35,15 +38,16 @@ impl Balance {
     }
 }
 
-/// Fails with `contradiction` unless the condition holds.
+/// Fails with the given description unless the condition holds.
 pub(crate) fn require(holds: bool, contradiction: Contradiction) -> Result<(), Contradiction> {
     if holds { Ok(()) } else { Err(contradiction) }
 }
 
-/// Checks the collection whose root is `record` in `keyspace`. `None` if its records agree.
+/// Checks the collection whose root is `record` in `keyspace`. Returns the first inconsistency, or
+/// `None` if there is none.
 ///
 /// # Errors
-/// If an element cannot be read.
+/// Fails if an element cannot be read.
 pub fn contradiction(
     elements: &Keyspace,
     keyspace: KeyspaceNumber,
@@ -66,7 +70,7 @@ pub fn contradiction(
         let Some(header) = Header::of_root(&record.value).filter(|it| it.is_valid()) else {
             return Ok(Some("its root is malformed"));
         };
-        // The state is content, even without any chunk.
+        // The state in the root counts as content, so a module value without chunks is not empty.
         (tally.lasting, tally.body_length) = (1, header.body_length);
     }
     let mut range = elements.range(id.end(Part::Owner)..id.end_of_all());
@@ -101,13 +105,13 @@ fn unpack(key: &[u8], tag: aryavarth::ValueTag, value: &[u8]) -> Option<Vec<Elem
     Some(all)
 }
 
-/// Whether an element has this key.
+/// Returns whether an element with this key exists, either on its own or in a block.
 fn has(elements: &Keyspace, key: &[u8]) -> aryavarth::Result<bool> {
     let all = elements.last_in(..=key)?.and_then(|it| unpack(&it.key, it.tag, &it.value));
     Ok(all.is_some_and(|all| all.iter().any(|element| element.key == key)))
 }
 
-/// What is known of the elements so far.
+/// Running totals over the elements checked so far.
 struct Tally {
     value_type: ValueType,
     now: UnixMillis,
@@ -115,12 +119,13 @@ struct Tally {
     lasting: u64,
     /// The latest deadline of a field that has not expired.
     last_deadline: Option<UnixMillis>,
-    /// Members by name against members by score, or fields by name against fields by deadline.
+    /// Compares the elements keyed by name with their secondary index by score or by deadline.
     index: Balance,
     stream: StreamTally,
-    /// Of a value of a module type, or of a string so far.
+    /// The body length of a module-type value, or the length of a string read so far, in bytes.
     body_length: usize,
-    /// The nodes of a JSON document refer to each other, so all are kept.
+    /// All nodes of a JSON document, which must be checked together because they reference each
+    /// other.
     document: Option<Gathered>,
 }
 
@@ -139,8 +144,8 @@ impl Tally {
         }
     }
 
-    /// The deadline with which `bytes` begin, unless it has passed. The records of expired fields are
-    /// removed one by one, so they need not agree.
+    /// Returns the deadline at the start of `bytes` unless it has passed. Expired fields are not
+    /// checked, because their records are removed one at a time.
     fn live(&self, bytes: &[u8]) -> Option<UnixMillis> {
         split_deadline(bytes).map(|(deadline, _)| deadline).filter(|deadline| *deadline > self.now)
     }
@@ -190,7 +195,8 @@ impl Tally {
         Ok(())
     }
 
-    /// `end` is the time at which the root says that the last field expires.
+    /// Runs the checks that need all elements. `end` is the expiration time of the last field
+    /// according to the root.
     fn finish(self, end: Option<UnixMillis>) -> Result<(), Contradiction> {
         if let Some(mut document) = self.document {
             return document.check();
@@ -248,7 +254,8 @@ mod tests {
                 .unwrap()
         }
 
-        /// Checks that the collection agrees with itself, but not without any one of its records.
+        /// Asserts that the collection is consistent, and that removing any one record makes it
+        /// inconsistent.
         fn needs_each_record(&self) {
             assert_eq!(self.check(), None);
             let all: Vec<Entry> = self.elements.iter().map(Result::unwrap).collect();

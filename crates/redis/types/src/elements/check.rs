@@ -7,8 +7,8 @@ use super::{
 use crate::{chunks, json, module, stream};
 
 impl ElementRef<'_> {
-    /// Whether commands could have stored this element. Other elements of the collection may
-    /// contradict it: a set, a hash and a sorted set have the same part for their names.
+    /// Returns whether this element is well-formed on its own. It may still be inconsistent with
+    /// the rest of its collection, because sets, hashes and sorted sets share the `Names` part.
     pub fn is_valid(self) -> bool {
         let suffix = self.suffix();
         let value = self.value;
@@ -83,7 +83,7 @@ mod tests {
         let mut group = Group::default();
         group.insert(0, b"consumer", 5);
         stream.set_groups(&Groups::from([(b"g".to_vec(), group)]));
-        // The state, two blocks in five pieces, the group and its consumer.
+        // Expect one state record, two blocks stored in five pieces, one group and one consumer.
         assert_eq!(elements(&stream), 8);
     }
 

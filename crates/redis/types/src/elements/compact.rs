@@ -1,19 +1,24 @@
-//! Large collections that Redis would store in one piece.
+//! Emulates Redis's compact encodings (listpack and intset) for collections that are stored here as
+//! separate elements.
 //!
-//! Applications see that: `HGETALL` has the order of insertion, `SMEMBERS` of integers is sorted, and
-//! a scan returns all elements at once. So the root has the encoding, and the blocks have arrivals.
+//! Applications can observe these encodings: `HGETALL` returns fields in insertion order,
+//! `SMEMBERS` returns integers sorted, and a scan returns all elements in one call. To match that,
+//! the root records the encoding that Redis would use, and the blocks record each element's
+//! insertion order.
 
 use super::{Element, ElementRef, Part, name};
 use crate::blocks::Arrival;
 use crate::integer;
 use crate::types::ValueType;
 
-/// The default of Redis for the longest name or value in a listpack, in bytes.
+/// Redis's default limit on the length of a name or value in a listpack, in bytes.
 pub(crate) const MAX_LISTPACK_TEXT: usize = 64;
-/// Arrivals are numbered again after this one. No command adds as many as are left.
+/// Elements are renumbered once their insertion counter exceeds this value. No single command can
+/// use up the remaining range.
 const LATEST: Arrival = Arrival(60_000);
 
-/// The numbers are in the log.
+/// The compact encoding that Redis would use for a collection. The discriminants are persisted in
+/// the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum CompactEncoding {
@@ -25,14 +30,15 @@ pub enum CompactEncoding {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compact {
     pub encoding: CompactEncoding,
-    /// No element has a later arrival.
+    /// An upper bound on the insertion numbers of all elements in the collection.
     pub last: Arrival,
 }
 
 impl Compact {
     pub(super) const LENGTH: usize = 3;
 
-    /// For a collection whose first `arrivals` elements have arrivals.
+    /// Creates the state for a collection in which `arrivals` elements have been numbered in
+    /// insertion order.
     pub(crate) fn new(encoding: CompactEncoding, arrivals: usize) -> Option<Compact> {
         Some(Compact { encoding, last: Arrival(arrivals.try_into().ok()?) })
     }
@@ -48,12 +54,14 @@ impl Compact {
         Compact::new(*all.get(usize::from(number))?, u16::from_be_bytes([high, low]).into())
     }
 
-    /// Whether the collection must be written again before its next change.
+    /// Returns whether insertion numbers are running out, so that the collection must be rewritten
+    /// before its next change.
     pub fn lacks_arrivals(self) -> bool {
         self.last > LATEST
     }
 
-    /// The state after an element was set. `None` if it is too long.
+    /// Returns the encoding state after setting an element, or `None` if the element is too long
+    /// for a compact encoding.
     pub fn with(self, part: Part, suffix: &[u8], value: &[u8]) -> Option<Compact> {
         let (encoding, length) = match (part, self.encoding) {
             (Part::Expiring, _) => {
@@ -68,7 +76,7 @@ impl Compact {
             .then_some(Compact { encoding, ..self })
     }
 
-    /// The default of Redis for the most elements with this encoding.
+    /// Returns Redis's default limit on the number of elements for this type and encoding.
     pub const fn capacity(value_type: ValueType, encoding: CompactEncoding) -> usize {
         match (value_type, encoding) {
             (ValueType::Hash, _) | (_, CompactEncoding::Intset) => 512,
@@ -76,13 +84,14 @@ impl Compact {
         }
     }
 
-    /// Whether new elements get arrivals. The other collections have an order of their own.
+    /// Returns whether new elements record their insertion order. Sorted sets and intsets do not,
+    /// because they are inherently ordered.
     pub fn has_arrivals(self, value_type: ValueType) -> bool {
         value_type != ValueType::SortedSet && self.encoding != CompactEncoding::Intset
     }
 
-    /// A key for the order of Redis: expiring fields by deadline, or integers by value, and then
-    /// the other elements by arrival.
+    /// Returns a sort key that reproduces Redis's order: expiring fields by deadline or integers by
+    /// value, followed by the other elements in insertion order.
     #[inline]
     pub fn order(element: ElementRef<'_>, arrival: Arrival) -> (Arrival, i64) {
         let number = match arrival {
@@ -95,7 +104,7 @@ impl Compact {
         (arrival, number.unwrap_or(0))
     }
 
-    /// The elements in that [order](Compact::order).
+    /// Sorts the elements into the [order](Compact::order) in which Redis would return them.
     pub fn sorted(mut all: Vec<(Element, Arrival)>) -> impl Iterator<Item = Element> {
         all.sort_by_cached_key(|(element, arrival)| Compact::order(element.borrowed(), *arrival));
         all.into_iter().map(|(element, _)| element)

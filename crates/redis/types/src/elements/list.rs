@@ -1,18 +1,18 @@
-//! Many elements in one buffer. Most commands change only a few short ones, so an allocation for each
-//! would take most of the time.
+//! A list of elements that share one buffer. Most commands change only a few short elements, so
+//! allocating each separately would dominate their cost.
 
 use super::Part;
 use crate::blocks::{Arrival, Item};
 
 #[derive(Debug, Default)]
 pub struct ElementList {
-    /// Suffixes and values in turn.
+    /// The key suffix and value of every element, concatenated.
     bytes: Vec<u8>,
     spans: Vec<Span>,
 }
 
-/// Where an element is in the bytes of a list: its suffix from `start` to `middle`, and its value
-/// from there to `end`.
+/// The location of an element in the shared buffer. Its key suffix is at `start..middle` and its
+/// value at `middle..end`.
 #[derive(Clone, Copy, Debug)]
 struct Span {
     part: Part,
@@ -23,7 +23,7 @@ struct Span {
 }
 
 impl ElementList {
-    /// Adds an element. Its arrival is its number, from 1.
+    /// Appends an element, recording its 1-based index as its insertion order.
     pub fn push(&mut self, part: Part, suffix: &[u8], value: &[u8]) {
         let arrival = Arrival(u16::try_from(self.len() + 1).unwrap_or(u16::MAX));
         let start = self.bytes.len();
@@ -34,7 +34,7 @@ impl ElementList {
         self.spans.push(Span { part, arrival, start, middle, end: self.bytes.len() });
     }
 
-    /// Sorts by part and suffix.
+    /// Sorts the elements into key order, by part and then by suffix.
     pub fn sort(&mut self) {
         let bytes = &self.bytes;
         self.spans.sort_unstable_by_key(|span| (span.part, &bytes[span.start..span.middle]));
@@ -56,7 +56,7 @@ impl ElementList {
         })
     }
 
-    /// The part and the suffix of each element, and its value.
+    /// Iterates over the elements as `((part, suffix), value)`.
     pub fn iter(&self) -> impl Iterator<Item = ((Part, &[u8]), &[u8])> {
         self.items().map(|(part, item)| ((part, item.suffix), item.value))
     }

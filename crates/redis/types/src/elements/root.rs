@@ -1,4 +1,4 @@
-//! The root of a large collection: the value of the client's key.
+//! The root record of a large collection, which is stored as the value of the client's key.
 //!
 //! ```text
 //!  form = 1 │ slot tag │ number u64
@@ -7,9 +7,9 @@
 //!  form ≥ 8 │ slot tag │ number u64 │ …                          the module type with this number
 //! ```
 //!
-//! A hash whose fields have all expired does not exist. So a record of the second form expires with
-//! the last field, at `end`. It also contains the deadline of the key, or 0 if there is none. Small
-//! hashes do the same, see [`hash`](crate::hash).
+//! A hash ceases to exist once all of its fields have expired. A root of form 2 therefore expires
+//! with the last field, at `end`, and separately stores the key's own deadline, or 0 if there is
+//! none. Small hashes use the same technique; see [`hash`](crate::hash).
 
 use aryavarth::{UnixMillis, ValueTag};
 
@@ -20,13 +20,13 @@ const FORM: u8 = 1;
 const EXPIRING_FORM: u8 = 2;
 const COMPACT_FORM: u8 = 5;
 const COMPACT_EXPIRING_FORM: u8 = 6;
-/// Length of the first form.
+/// Length in bytes of a plain root record.
 pub(crate) const LENGTH: usize = 1 + 2 + 8;
-/// Length of the second form.
+/// Length in bytes of the root record of a hash whose fields all expire.
 const EXPIRING_LENGTH: usize = LENGTH + 8 + 8;
 
 impl CollectionId {
-    /// The value of the client's key.
+    /// Encodes the plain root record, which is stored as the value of the client's key.
     pub fn root(self) -> [u8; LENGTH] {
         let mut root = [FORM; LENGTH];
         root[1..3].copy_from_slice(&self.slot_tag);
@@ -34,7 +34,7 @@ impl CollectionId {
         root
     }
 
-    /// The value of the client's key for a hash whose last field expires at `end`. The key has no
+    /// Encodes the root record of a hash whose last field expires at `end` and whose key has no
     /// deadline.
     pub fn expiring_root(self, end: UnixMillis) -> Vec<u8> {
         let mut root = [&self.root()[..], &end.0.to_be_bytes(), &[0; 8]].concat();
@@ -42,7 +42,8 @@ impl CollectionId {
         root
     }
 
-    /// The [expiring root](CollectionId::expiring_root) if there is an `end`, otherwise the plain one.
+    /// Encodes an [expiring root](CollectionId::expiring_root) if `end` is given and a plain root
+    /// otherwise, followed by any compact encoding state.
     pub fn root_until(self, end: Option<UnixMillis>, compact: Option<Compact>) -> Vec<u8> {
         let mut root = end.map_or_else(|| self.root().to_vec(), |end| self.expiring_root(end));
         if let Some(compact) = compact {
@@ -52,12 +53,13 @@ impl CollectionId {
         root
     }
 
-    /// The root of a value of a [module type](crate::module) with this encoded header.
+    /// Encodes the root record of a [module-type](crate::module) value from its encoded header.
     pub(crate) fn module_root(self, header: &[u8]) -> Vec<u8> {
         [&header[..1], &self.root()[1..], &header[1..]].concat()
     }
 
-    /// A root with the same deadlines or state as another one.
+    /// Copies the root record `other` with this collection's ID substituted, preserving its
+    /// deadlines and state.
     pub fn root_like(self, other: &[u8]) -> Vec<u8> {
         let mut root = other.to_vec();
         if let Some(id) = root.get_mut(1..LENGTH) {
@@ -66,7 +68,8 @@ impl CollectionId {
         root
     }
 
-    /// `None` if the root is malformed, or a later release wrote it.
+    /// Extracts the collection ID from a root record. Returns `None` if the record is malformed or
+    /// was written by a newer release.
     pub fn of_root(root: &[u8]) -> Option<CollectionId> {
         let (id, _) = root.split_first_chunk::<LENGTH>()?;
         let [form, first, second, number @ ..] = *id;
@@ -82,14 +85,16 @@ impl CollectionId {
         (root.len() == length).then_some(id)
     }
 
-    /// The large collection whose root a record is. `None` for any other value.
+    /// Returns the collection ID if the record is the root of a large collection, and `None`
+    /// otherwise.
     #[inline]
     pub fn of_record(tag: ValueTag, value: &[u8]) -> Option<CollectionId> {
         if is_root(tag) { CollectionId::of_root(value) } else { None }
     }
 }
 
-/// When the last field of a hash expires, if all fields do, and the deadline of its key.
+/// For a hash whose fields all expire, returns the last field's expiration time and the key's own
+/// deadline.
 fn deadlines(root: &[u8]) -> Option<(UnixMillis, Option<UnixMillis>)> {
     root.first().filter(|form| matches!(**form, EXPIRING_FORM | COMPACT_EXPIRING_FORM))?;
     let root: &[u8; EXPIRING_LENGTH] = root.first_chunk()?;
@@ -99,25 +104,27 @@ fn deadlines(root: &[u8]) -> Option<(UnixMillis, Option<UnixMillis>)> {
     Some((end, (deadline > 0).then_some(UnixMillis(deadline))))
 }
 
-/// When the last field of a hash expires, if all fields do.
+/// Returns the expiration time of a hash's last field, or `None` unless all of its fields expire.
 pub fn end(root: &[u8]) -> Option<UnixMillis> {
     deadlines(root).map(|(end, _)| end)
 }
 
-/// `None` unless Redis would store the collection in one piece.
+/// Returns the compact encoding state in a root, or `None` if Redis would not encode this
+/// collection compactly.
 #[inline]
 pub fn compact(root: &[u8]) -> Option<Compact> {
     root.first().filter(|form| matches!(**form, COMPACT_FORM | COMPACT_EXPIRING_FORM))?;
     Compact::decode(*root.last_chunk()?)
 }
 
-/// The deadline of the key with this root, whose record expires at `expires_at`.
+/// Returns the key's own deadline, given its root and the expiration time of the root record.
 pub fn key_deadline(root: &[u8], expires_at: Option<UnixMillis>) -> Option<UnixMillis> {
     deadlines(root).map_or(expires_at, |(_, deadline)| deadline)
 }
 
-/// Adds the deadline of the key to a root. Returns the bytes, and when their record expires. `None` if
-/// the collection has an element that never expires: then the record expires with the key.
+/// Embeds the key's deadline in a root, returning the new root and its record's expiration time.
+/// Returns `None` if some element never expires, in which case the record simply expires with the
+/// key.
 pub fn with_key_deadline(
     root: &[u8],
     key_deadline: Option<UnixMillis>,

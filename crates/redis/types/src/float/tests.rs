@@ -1,4 +1,4 @@
-//! Tests of floats: what a Redis 7.0.15 on x86-64 answered.
+//! Tests float arithmetic against replies recorded from Redis 7.0.15 on x86-64.
 
 use super::*;
 use proptest::prelude::*;
@@ -38,12 +38,12 @@ fn edges_of_precision() {
     assert_eq!(sum("123456.789", "-123456.7889"), "0.00010000000000332");
     assert_eq!(sum("-21.78", "-113.87"), "-135.65000000000000001");
     assert_eq!(sum("0.00000000000000001", "0.00000000000000002"), "0.00000000000000003");
-    // The last digit written.
+    // Check rounding at the 17th fractional digit, the last one written.
     assert_eq!(sum("5e-18", "0"), "0");
     assert_eq!(sum("5.0000001e-18", "0"), "0.00000000000000001");
     assert_eq!(sum("-4e-18", "0"), "0");
     assert_eq!(sum("-0", "-0"), "0");
-    // 2^-18 and 3 × 2^-18 are half-way between two texts.
+    // 2^-18 and 3 × 2^-18 fall exactly halfway between two 17-digit decimals.
     assert_eq!(sum("0x1p-18", "0"), "0.00000381469726562");
     assert_eq!(sum("-0x3p-18", "0"), "-0.00001144409179688");
 }
@@ -101,7 +101,7 @@ fn long_numbers() {
     assert_eq!(sum(&format!("0.{nines}"), "0"), "1");
     assert_eq!(sum(&format!("{nines}e-4900"), "0"), "1");
     assert_eq!(sum(&"1".repeat(LONGEST_NUMBER), "1"), NOT_A_FLOAT);
-    // Half-way between two numbers, and a little more.
+    // Test values exactly halfway between two representable numbers, and just above that point.
     let zeros = "0".repeat(5000);
     assert_eq!(sum(&format!("36893488147419103234.{zeros}"), "0"), "36893488147419103232");
     assert_eq!(sum(&format!("36893488147419103234.{zeros}1"), "0"), "36893488147419103236");
@@ -109,7 +109,7 @@ fn long_numbers() {
 }
 
 proptest! {
-    /// Numbers so small that 17 digits after the point are within the precision.
+    /// Checks sums of numbers that are small enough for all 17 fractional digits to be accurate.
     #[test]
     fn hundredths_add_up(one in -3_000i64..3_000, other in -3_000i64..3_000) {
         let decimal = |hundredths: i64| {

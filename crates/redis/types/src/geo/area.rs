@@ -4,10 +4,10 @@ use super::grid::{Cell, Grid};
 use super::{EARTH_RADIUS, Point, RADIANS, STEPS};
 use crate::sorted_set::interval::{Bound, Interval};
 
-/// Half the length of the equator in the projection that the grid comes from, in meters.
+/// Half the length of the equator in the map projection underlying the grid, in meters.
 const HALF_EQUATOR: f64 = 20_037_726.37;
-/// The neighbors of a cell in the order of Redis, which is the order of unsorted results: cells to
-/// the east and to the north.
+/// The `(east, north)` offsets of a cell's neighbors. They are listed in Redis's order, which
+/// determines the order of unsorted results.
 const NEIGHBORS: [(i32, i32); 8] =
     [(0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
 
@@ -18,7 +18,7 @@ pub enum Shape {
     Box { width: f64, height: f64 },
 }
 
-/// A shape around a point.
+/// A search area: a circle or box centered on a point.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Area {
     pub center: Point,
@@ -26,7 +26,8 @@ pub struct Area {
 }
 
 impl Area {
-    /// The distance of a point from the center. `None` if the point is outside.
+    /// Returns the distance in meters from the center to `point`, or `None` if the point is outside
+    /// the area.
     pub fn distance(&self, point: Point) -> Option<f64> {
         let distance = self.center.distance(point);
         let is_inside = match self.shape {
@@ -41,7 +42,7 @@ impl Area {
         is_inside.then_some(distance)
     }
 
-    /// The scores of all points that may be in the area: a range for each cell. No ranges overlap.
+    /// Returns non-overlapping score ranges, one per grid cell, that together cover the area.
     pub fn scores(&self) -> impl Iterator<Item = Interval<f64>> {
         self.cells().into_iter().map(|cell| {
             let (min, max) = cell.scores();
@@ -49,7 +50,7 @@ impl Area {
         })
     }
 
-    /// The cells that may contain points of the area, without duplicates.
+    /// Returns the distinct grid cells that may contain points in the area.
     fn cells(&self) -> Vec<Cell> {
         let grid = Grid::SCORES;
         let (half_width, half_height, reach) = match self.shape {
@@ -62,7 +63,7 @@ impl Area {
         let height = half_height / EARTH_RADIUS / RADIANS;
         let north = latitude + height;
         let south = latitude - height;
-        // Circles of latitude are shorter near the poles.
+        // Use the edge nearest the pole, because circles of latitude are shorter there.
         let nearest_pole = if latitude < 0.0 { south } else { north };
         let width = half_width / EARTH_RADIUS / (nearest_pole * RADIANS).cos() / RADIANS;
         let west = longitude - width;
@@ -97,7 +98,8 @@ impl Area {
     }
 }
 
-/// The steps of the grid whose cells are about as large as the area reaches from its center.
+/// Returns the grid precision, in bits per coordinate, at which a cell is roughly `reach` meters
+/// across.
 fn steps_for(mut reach: f64, latitude: f64) -> u32 {
     if reach == 0.0 {
         return STEPS;
@@ -107,7 +109,7 @@ fn steps_for(mut reach: f64, latitude: f64) -> u32 {
         reach *= 2.0;
         steps += 1;
     }
-    // Cells near the poles are narrower.
+    // Use a coarser grid near the poles, where cells are narrower.
     let margin = 2 + i32::from(latitude.abs() > 66.0) + i32::from(latitude.abs() > 80.0);
     (steps - margin).clamp(1, STEPS as i32) as u32
 }

@@ -1,5 +1,5 @@
-//! Grids of 2^steps by 2^steps cells. The bits of a cell's number alternate: longitude, latitude,
-//! from the highest.
+//! Geohash grids of 2^steps by 2^steps cells. A cell's number interleaves longitude and latitude
+//! bits, with longitude in the most significant position.
 
 use super::{MAX_LATITUDE, MAX_LONGITUDE, Point};
 
@@ -10,7 +10,7 @@ pub(super) struct Cell {
     pub(super) steps: u32,
 }
 
-/// The extent of a grid, from the negative to the positive.
+/// A grid that is symmetric around zero, defined by its maximum longitude and latitude.
 pub(super) struct Grid {
     longitude: f64,
     latitude: f64,
@@ -26,12 +26,12 @@ pub(super) struct Edges {
 }
 
 impl Grid {
-    /// The grid of scores.
+    /// The grid used to encode points as sorted set scores.
     pub(super) const SCORES: Grid = Grid { longitude: MAX_LONGITUDE, latitude: MAX_LATITUDE };
-    /// The grid of standard geohashes.
+    /// The grid used by standard geohashes, which extends to the poles.
     pub(super) const STANDARD: Grid = Grid { longitude: 180.0, latitude: 90.0 };
 
-    /// The cell that contains a point.
+    /// Returns the cell that contains `point`, at a precision of `steps` bits per coordinate.
     pub(super) fn cell(&self, point: Point, steps: u32) -> Cell {
         let place = |degrees: f64, most: f64| {
             ((degrees + most) / (most + most) * f64::from(1u32 << steps)) as u32
@@ -66,12 +66,13 @@ impl Grid {
 }
 
 impl Cell {
-    /// The position from the west, and from the south.
+    /// Returns the cell's column and row, counted from the south-west corner.
     fn place(self) -> (u32, u32) {
         (gather(self.bits >> 1), gather(self.bits))
     }
 
-    /// The cell so many cells to the east and to the north. The grid continues on its other side.
+    /// Returns the cell at the given offsets to the east and north, wrapping around at the edges of
+    /// the grid.
     pub(super) fn neighbor(self, east: i32, north: i32) -> Cell {
         let moved = |place: u32, by: i32| match by {
             0 => place,
@@ -82,14 +83,14 @@ impl Cell {
         Cell { bits, ..self }
     }
 
-    /// The scores of its points: from the first one up to the second, which is excluded.
+    /// Returns the half-open range of scores of the points in this cell.
     pub(super) fn scores(self) -> (f64, f64) {
         let shift = 2 * (super::STEPS - self.steps);
         ((self.bits << shift) as f64, ((self.bits + 1) << shift) as f64)
     }
 }
 
-/// Puts a zero above each bit.
+/// Spreads `bits` over the even bit positions of a `u64`, in preparation for interleaving.
 fn spread(bits: u32) -> u64 {
     const HALVES: [(u32, u64); 5] = [
         (16, 0x0000_ffff_0000_ffff),
@@ -101,7 +102,7 @@ fn spread(bits: u32) -> u64 {
     HALVES.iter().fold(u64::from(bits), |bits, &(shift, mask)| (bits | bits << shift) & mask)
 }
 
-/// Every second bit, from the lowest: the inverse of [`spread`].
+/// Extracts the even-numbered bits. This is the inverse of [`spread`].
 fn gather(bits: u64) -> u32 {
     const HALVES: [(u32, u64); 5] = [
         (1, 0x3333_3333_3333_3333),

@@ -1,16 +1,16 @@
-//! Points on the earth, kept as scores of a sorted set.
+//! Geographic coordinates, stored as the scores of a sorted set.
 //!
 //! ```text
 //!  longitude, latitude ─▶ cell of a grid of 2^26 by 2^26 ─▶ 52 bits, interleaved ─▶ score
 //! ```
 //!
-//! Nearby points mostly have nearby scores, so that a search reads a few ranges of scores.
+//! Nearby points usually have nearby scores, so a search only has to read a few score ranges.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `grid` | cells and their numbers |
+//! | `grid` | grid cells and their numbering |
 //! | `area` | circles and boxes, and the cells that cover them |
-//! | `search` | the members of a sorted set in an area |
+//! | `search` | finds the members of a sorted set within an area |
 
 pub mod area;
 mod grid;
@@ -21,16 +21,16 @@ mod tests;
 
 use self::grid::{Cell, Grid};
 
-/// The largest latitude: the grid is square, and leaves out the poles.
+/// The maximum supported latitude in degrees. The square grid excludes the poles.
 pub const MAX_LATITUDE: f64 = 85.051_128_78;
 pub const MAX_LONGITUDE: f64 = 180.0;
 
-/// Bits of a score for each coordinate.
+/// Number of score bits used for each coordinate.
 const STEPS: u32 = 26;
 const EARTH_RADIUS: f64 = 6_372_797.560_856;
 const RADIANS: f64 = std::f64::consts::PI / 180.0;
 
-/// A point, in degrees.
+/// A geographic position, as longitude and latitude in degrees.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Point {
     pub longitude: f64,
@@ -38,14 +38,14 @@ pub struct Point {
 }
 
 impl Point {
-    /// `None` if a coordinate is out of range.
+    /// Creates a point, or returns `None` if a coordinate is out of range.
     pub fn new(longitude: f64, latitude: f64) -> Option<Point> {
         let is_valid = longitude.abs() <= MAX_LONGITUDE && latitude.abs() <= MAX_LATITUDE;
         is_valid.then_some(Point { longitude, latitude })
     }
 
-    /// The point that a score stands for: the center of its cell. Negative scores stand for the north
-    /// east corner, as in Redis.
+    /// Decodes a score into the center of its grid cell. As in Redis, negative scores map to the
+    /// north-east corner.
     pub fn of_score(score: f64) -> Point {
         let bits = if score < 0.0 { score as i64 as u64 } else { score as u64 };
         Grid::SCORES.center(Cell { bits, steps: STEPS })
@@ -55,7 +55,7 @@ impl Point {
         Grid::SCORES.cell(self, STEPS).bits as f64
     }
 
-    /// The distance in meters, on a sphere.
+    /// Returns the great-circle distance to `other` in meters.
     pub fn distance(self, other: Point) -> f64 {
         let from = self.latitude * RADIANS;
         let to = other.latitude * RADIANS;
@@ -68,7 +68,8 @@ impl Point {
         2.0 * EARTH_RADIUS * square.sqrt().asin()
     }
 
-    /// The standard geohash of 11 characters. The last one is always `0`, as scores have 52 bits.
+    /// Returns the standard 11-character geohash. The last character is always `0`, because scores
+    /// have only 52 bits.
     pub fn geohash(self) -> [u8; 11] {
         const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let bits = Grid::STANDARD.cell(self, STEPS).bits;

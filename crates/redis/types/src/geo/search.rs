@@ -1,20 +1,21 @@
-//! The members of a sorted set whose scores are points in an area.
+//! Finds the members of a sorted set that are located within a geographic area.
 
 use super::Point;
 use super::area::Area;
 use crate::sorted_set::SortedSet;
 
-/// A member in the area.
+/// A member found within the search area.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Found<'s> {
     pub member: &'s [u8],
     pub score: f64,
     pub point: Point,
-    /// From the center of the area, in meters.
+    /// The distance from the center of the search area, in meters.
     pub distance: f64,
 }
 
-/// The members in `area`, in no particular order. Ends early once there are `enough`.
+/// Returns the members within `area` in no particular order, stopping once `enough` have been
+/// found.
 pub fn search<'s>(set: &'s SortedSet, area: &Area, enough: usize) -> Vec<Found<'s>> {
     let mut found = Vec::new();
     for interval in area.scores() {

@@ -1,4 +1,4 @@
-//! The expected numbers are those of Redis 7.0.
+//! Tests geospatial encoding and searches. The expected values come from Redis 7.0.
 
 use proptest::prelude::*;
 
@@ -80,7 +80,7 @@ proptest! {
             false => Shape::Circle { radius },
         };
         let area = Area { center, shape };
-        // Points around the center, at distances like that of the edge.
+        // Scatter points around the center at distances comparable to the search radius.
         let scale = radius / 2_000_000.0;
         let near = places.iter().filter_map(|(east, north)| {
             Point::new(center.longitude + east * scale, center.latitude + north * scale)

@@ -1,7 +1,7 @@
-//! Hashes: fields with a name and a value, which may expire one by one.
+//! The hash type: a map of named fields, each of which can have its own expiration time.
 //!
-//! Commands that read use [`Fields`] on the packed bytes. Commands that write decode a
-//! [`Hash`](struct@Hash), change it and encode it.
+//! Read commands use [`Fields`] to work directly on the packed bytes. Write commands decode a
+//! [`Hash`](struct@Hash), modify it and encode it again.
 
 mod packed;
 #[cfg(test)]
@@ -20,20 +20,21 @@ use super::types::{Collection, Exchange, Named, ValueType};
 use super::validity::{self, Defect};
 use crate::elements::{Compact, CompactEncoding, MAX_LISTPACK_TEXT};
 
-/// The latest deadline of a field in Redis, in milliseconds since 1970.
+/// The latest field expiration time that Redis supports, in Unix milliseconds.
 pub const LATEST_DEADLINE: u64 = (1 << 46) - 1;
 
-/// Maximum number of fields of a listpack: `hash-max-listpack-entries` of Redis.
+/// Maximum number of fields in a listpack-encoded hash, corresponding to Redis's
+/// `hash-max-listpack-entries`.
 const MAX_LISTPACK_FIELDS: usize = Compact::capacity(ValueType::Hash, CompactEncoding::Listpack);
 
-/// How Redis would store a hash. It never returns to a smaller encoding. The numbers are in the
-/// log.
+/// The encoding that Redis would use for a hash, which never reverts to a more compact one. The
+/// discriminants are persisted in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 enum Encoding {
     #[default]
     Listpack = 0,
-    /// A listpack with deadlines.
+    /// A listpack whose fields can have deadlines (`listpackex`).
     ExpiringListpack = 1,
     Hashtable = 2,
 }
@@ -59,7 +60,7 @@ pub struct Hash {
 }
 
 impl Hash {
-    /// The field with this name.
+    /// Returns the field named `name`, if it exists.
     pub fn get(&mut self, name: &[u8]) -> Option<Field<'_>> {
         let row = self.fields.find(name)?;
         let Content { value, deadline } = self.fields.content(row);
@@ -101,7 +102,7 @@ impl Hash {
         }
     }
 
-    /// Removes a field. Returns whether there was one.
+    /// Removes a field and returns whether it existed.
     pub fn remove(&mut self, name: &[u8]) -> bool {
         let Some(row) = self.fields.find(name) else { return false };
         self.fields.remove(row);
@@ -112,7 +113,7 @@ impl Hash {
         self.fields.retain(|content| content.deadline.is_none_or(|at| at > now));
     }
 
-    /// The fields in the order of insertion.
+    /// Iterates over the fields in insertion order.
     pub fn fields(&self) -> impl Iterator<Item = Field<'_>> + Clone {
         self.fields.iter().map(move |(name, Content { value, deadline })| Field {
             name,
@@ -156,7 +157,8 @@ impl Collection for Hash {
     fn compact(&self) -> Option<Compact> {
         match self.encoding {
             Encoding::Listpack => Compact::new(CompactEncoding::Listpack, self.fields.len()),
-            // A field that expires has two elements.
+            // Reserve two insertion numbers per field, because an expiring field is stored as two
+            // elements.
             Encoding::ExpiringListpack => {
                 Compact::new(CompactEncoding::ExpiringListpack, 2 * self.fields.len())
             }
@@ -230,7 +232,7 @@ impl Named for Hash {
     }
 
     fn replace(&mut self, names: &[&[u8]], new: &Hash) {
-        // The fields that remain keep their places.
+        // Update the retained fields in place so that they keep their order.
         let kept: HashSet<&[u8]> = new.fields().map(|field| field.name).collect();
         names.iter().filter(|name| !kept.contains(*name)).for_each(|name| _ = self.remove(name));
         new.fields().for_each(|field| _ = self.set(field.name, field.value, field.deadline));
@@ -259,7 +261,8 @@ impl Exchange for Hash {
         let Object::Hash(fields) = object else { return None };
         let mut hash = Hash::default();
         for rdb::Field { name, value, expires_at } in &fields {
-            // Valkey allows later deadlines than Redis, and the stored form reads 0 as none.
+            // Clamp the deadline, because Valkey allows later ones than Redis and the storage
+            // format treats 0 as no deadline.
             hash.set(name, value, expires_at.map(|at| UnixMillis(at.clamp(1, LATEST_DEADLINE))));
         }
         Some(hash)

@@ -1,4 +1,4 @@
-//! The bytes of a hash, and how to read fields without decoding all of them.
+//! The packed format of a hash, whose fields can be read without decoding the whole value.
 //!
 //! ```text
 //!  form 1 byte │ count │ field field …                                    no field expires
@@ -9,8 +9,8 @@
 //!  field   length of the name │ length of the value │ [deadline 8 bytes] │ name │ value
 //! ```
 //!
-//! A deadline of 0 is none. A hash whose fields have all expired does not exist. So its record
-//! expires at its end, and the deadline of the key is in the bytes.
+//! A deadline of 0 means no expiration. A hash ceases to exist once all of its fields have expired,
+//! so its record expires no later than `end`, and the key's own deadline is kept in the header.
 
 use aryavarth::UnixMillis;
 
@@ -18,11 +18,12 @@ use super::{Encoding, Hash};
 use crate::packing::{read_bytes, read_length, write_number};
 use crate::types::Collection;
 
-/// The bit of the form that says whether fields may expire.
+/// The flag in the format byte that is set if fields carry deadlines.
 const MAY_EXPIRE: u8 = 1 << 7;
-/// The deadline of the key in the bytes.
+/// The byte range of the key's deadline within a packed hash.
 const KEY_DEADLINE: std::ops::Range<usize> = 9..17;
-/// Maximum number of fields that are searched one by one.
+/// Up to this many names are looked up by scanning the packed bytes. For more, the hash is decoded
+/// first.
 const FEW: usize = 8;
 
 /// A field of a hash.
@@ -47,7 +48,7 @@ fn write_deadline(into: &mut Vec<u8>, deadline: Option<UnixMillis>) {
     into.extend_from_slice(&deadline.map_or(0, |at| at.0).to_le_bytes());
 }
 
-/// What stands before the fields.
+/// The header that precedes the fields of a packed hash.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Header {
     pub encoding: Encoding,
@@ -73,7 +74,7 @@ impl Header {
     }
 }
 
-/// Reads one field. `None` at the end, or if the bytes are malformed.
+/// Reads the next field. Returns `None` at the end of the input or if it is malformed.
 #[inline]
 pub(super) fn read_field<'a>(from: &mut &'a [u8], header: &Header) -> Option<Field<'a>> {
     let name = read_length(from)?;
@@ -82,7 +83,7 @@ pub(super) fn read_field<'a>(from: &mut &'a [u8], header: &Header) -> Option<Fie
     Some(Field { name: read_bytes(from, name)?, value: read_bytes(from, value)?, deadline })
 }
 
-/// Writes a hash whose key has no deadline.
+/// Encodes a hash in the packed format, leaving the key's deadline unset.
 pub(super) fn write<'f>(
     into: &mut Vec<u8>,
     encoding: Encoding,
@@ -115,7 +116,7 @@ pub(super) fn write<'f>(
     }
 }
 
-/// The fields of a packed hash that have not expired, in the order of insertion.
+/// An iterator over the unexpired fields of a packed hash, in insertion order.
 #[derive(Clone, Debug)]
 pub struct Fields<'a> {
     packed: &'a [u8],
@@ -125,19 +126,20 @@ pub struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// Malformed bytes have no fields.
+    /// Creates an iterator over the fields that have not expired at `now`. Malformed input yields
+    /// no fields.
     pub fn of(packed: &'a [u8], now: UnixMillis) -> Fields<'a> {
         let mut rest = packed;
         Fields { packed, header: Header::read(&mut rest), rest, now }
     }
 
-    /// The field with this name.
+    /// Returns the field named `name`, if it exists and has not expired.
     #[inline]
     pub fn get(&self, name: &[u8]) -> Option<Field<'a>> {
         self.clone().find(|field| field.name == name)
     }
 
-    /// Calls `show` for each name, with its field if there is one.
+    /// Looks up each name and calls `show` with the field, or with `None` if it is absent.
     pub fn get_all<'n>(
         &self,
         names: impl ExactSizeIterator<Item = &'n [u8]>,
@@ -151,7 +153,7 @@ impl<'a> Fields<'a> {
         names.for_each(|name| show(hash.get(name)));
     }
 
-    /// Number of fields.
+    /// Returns the number of unexpired fields.
     pub fn count_all(&self) -> usize {
         match &self.header {
             Some(header) if !header.may_expire => header.count,
@@ -159,7 +161,8 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Whether Redis would store the hash in one piece. `HSCAN` returns such a hash at once.
+    /// Returns whether Redis would store this hash as a listpack, in which case `HSCAN` returns all
+    /// fields in one call.
     pub fn is_compact(&self) -> bool {
         self.header.is_some_and(|header| header.encoding != Encoding::Hashtable)
     }
@@ -180,7 +183,7 @@ impl<'a> Iterator for Fields<'a> {
     }
 }
 
-/// The deadlines of the fields that expire after `now`, in the order of insertion.
+/// Returns the field deadlines that are later than `now`, in insertion order.
 pub fn field_deadlines(packed: &[u8], now: UnixMillis) -> Vec<UnixMillis> {
     let fields = Fields::of(packed, now);
     match fields.header {
@@ -189,7 +192,7 @@ pub fn field_deadlines(packed: &[u8], now: UnixMillis) -> Vec<UnixMillis> {
     }
 }
 
-/// The deadline of the key of a hash, whose record expires at `expires_at`.
+/// Returns the key's own deadline, given the packed hash and the expiration time of its record.
 pub fn key_deadline(packed: &[u8], expires_at: Option<UnixMillis>) -> Option<UnixMillis> {
     match Header::read(&mut &*packed) {
         Some(Header { end: Some(_), key_deadline, .. }) => key_deadline,
@@ -197,8 +200,9 @@ pub fn key_deadline(packed: &[u8], expires_at: Option<UnixMillis>) -> Option<Uni
     }
 }
 
-/// Adds the deadline of the key to a hash. Returns the bytes, and when their record expires. `None`
-/// if the hash has a field that never expires: then the record expires with the key.
+/// Embeds the key's deadline in a packed hash, returning the new bytes and their record's
+/// expiration time. Returns `None` if some field never expires, in which case the record simply
+/// expires with the key.
 pub fn with_key_deadline(
     packed: &[u8],
     key_deadline: Option<UnixMillis>,

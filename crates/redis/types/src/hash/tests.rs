@@ -1,4 +1,4 @@
-//! Tests of hashes: examples, and random changes beside a simple model.
+//! Tests hashes with fixed examples and with random operations checked against a simple model.
 
 use aryavarth_topology::Slot;
 use proptest::prelude::*;
@@ -62,7 +62,7 @@ fn a_record_expires_with_its_last_field() {
     assert_eq!(key_deadline(&encoded(&hash), Some(NOW)), Some(NOW));
 }
 
-/// The hash that is read from the elements of a large one.
+/// Splits a hash into the elements of a large collection and reassembles it.
 fn gathered(hash: &Hash) -> Hash {
     let id = CollectionId::new(Slot::of(b"key"), 1);
     let mut found = Vec::new();
@@ -144,7 +144,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The fields in order: name, value and deadline.
+/// A model of a hash as `(name, value, deadline)` tuples in insertion order.
 type Model = Vec<(u8, Vec<u8>, Option<u64>)>;
 
 fn apply(model: &mut Model, step: &Step) {

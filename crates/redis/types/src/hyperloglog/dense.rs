@@ -1,4 +1,5 @@
-//! The dense form: 6 bits a register, the lowest bits of a byte first.
+//! The dense HyperLogLog encoding, which packs 6 bits per register, starting at the least
+//! significant bit of each byte.
 //!
 //! ```text
 //!  byte      0         1         2
@@ -9,14 +10,14 @@ use super::REGISTERS;
 
 const BITS: usize = 6;
 const MASK: u16 = (1 << BITS) - 1;
-/// Number of registers that fill whole bytes, and the number of these bytes.
+/// The smallest number of 6-bit registers that fills a whole number of bytes.
 pub(super) const GROUP: usize = 4;
 pub(super) const GROUP_BYTES: usize = GROUP * BITS / 8;
 /// The size of all registers, in bytes.
 pub(super) const SIZE: usize = REGISTERS * BITS / 8;
 
-/// The two bytes that contain a register, as a number, and its position in them. The second byte is
-/// missing behind the last register.
+/// Returns the two bytes that contain a register, and the register's bit offset within them. For
+/// the last register, the missing second byte reads as 0.
 fn word(bytes: &[u8], index: usize) -> (u16, usize) {
     let byte = index * BITS / 8;
     let second = bytes.get(byte + 1).copied().unwrap_or(0);
@@ -28,7 +29,7 @@ pub(super) fn get(bytes: &[u8], index: usize) -> u8 {
     (word >> shift & MASK) as u8
 }
 
-/// Raises a register to `value`. Returns whether it was lower.
+/// Raises a register to at least `value` and returns whether it changed.
 pub(super) fn raise(bytes: &mut [u8], index: usize, value: u8) -> bool {
     if get(bytes, index) >= value {
         return false;
@@ -43,7 +44,7 @@ pub(super) fn raise(bytes: &mut [u8], index: usize, value: u8) -> bool {
     true
 }
 
-/// Raises `registers` to the values in `bytes`.
+/// Merges the dense-encoded `bytes` into `registers`, keeping the maximum of each register.
 pub(super) fn merge(bytes: &[u8], registers: &mut [u8; REGISTERS]) {
     let groups = bytes.as_chunks::<GROUP_BYTES>().0.iter();
     for (group, registers) in groups.zip(registers.as_chunks_mut::<GROUP>().0) {
@@ -53,9 +54,10 @@ pub(super) fn merge(bytes: &[u8], registers: &mut [u8; REGISTERS]) {
     }
 }
 
-/// How many registers have each value.
+/// Counts how many registers hold each possible value.
 pub(super) fn histogram(bytes: &[u8]) -> [u32; 64] {
-    // Neighbours are often equal, and increments of one counter wait for each other.
+    // Use several histograms, because adjacent registers are often equal and consecutive increments
+    // of one counter stall the CPU.
     let mut counts = [[0; 64]; GROUP];
     for &[low, middle, high] in bytes.as_chunks::<GROUP_BYTES>().0 {
         let group = u32::from_le_bytes([low, middle, high, 0]) as usize;
@@ -66,7 +68,7 @@ pub(super) fn histogram(bytes: &[u8]) -> [u32; 64] {
     std::array::from_fn(|value| counts.iter().map(|counts| counts[value]).sum())
 }
 
-/// Appends all registers.
+/// Appends all registers in the dense encoding.
 pub(super) fn write(into: &mut Vec<u8>, registers: &[u8; REGISTERS]) {
     let start = into.len();
     into.resize(start + SIZE, 0);

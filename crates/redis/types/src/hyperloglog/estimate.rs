@@ -1,14 +1,14 @@
-//! The estimate by Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches",
-//! <https://arxiv.org/abs/1702.01284>.
+//! The cardinality estimator from Otmar Ertl, "New cardinality estimation algorithms for
+//! HyperLogLog sketches", <https://arxiv.org/abs/1702.01284>.
 
 use super::REGISTERS;
 
 /// Largest value of a register.
 const HIGHEST: usize = 64 - REGISTERS.trailing_zeros() as usize + 1;
-/// 1 / (2 ln 2)
+/// The estimator's bias correction constant, 1 / (2 ln 2).
 const ALPHA: f64 = 0.721_347_520_444_481_7;
 
-/// The estimate for registers of which `histogram[value]` have each value.
+/// Estimates the cardinality, where `histogram[value]` is the number of registers holding `value`.
 pub(super) fn estimate(histogram: &[u32; 64]) -> u64 {
     let registers = REGISTERS as f64;
     let count = |value: usize| f64::from(histogram[value]);
@@ -20,7 +20,7 @@ pub(super) fn estimate(histogram: &[u32; 64]) -> u64 {
     (ALPHA * registers * registers / sum).round() as u64
 }
 
-/// The contribution of registers that are still 0.
+/// Computes the correction term for registers that are still 0.
 fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
@@ -38,7 +38,7 @@ fn sigma(mut x: f64) -> f64 {
     }
 }
 
-/// The contribution of registers that have reached the highest value.
+/// Computes the correction term for saturated registers.
 fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;

@@ -1,4 +1,5 @@
-//! HyperLogLogs: estimates of how many different elements were added, with an error of 0.81 %.
+//! HyperLogLog sketches, which estimate the number of distinct elements with a standard error of
+//! 0.81 %.
 //!
 //! ```text
 //!  element ─▶ 64-bit hash: the low 14 bits choose a register, which keeps the longest run of zeros
@@ -7,8 +8,8 @@
 //!  H Y L L │ form u8 │ 3 unused │ cached estimate u64 │ registers: sparse or dense
 //! ```
 //!
-//! Values have the bytes that Redis gives them, so they can be copied from one to the other. The
-//! highest bit of the cached estimate says that it is outdated.
+//! The encoding is byte-for-byte that of Redis, so values can be copied between the two. The
+//! highest bit of the cached estimate marks it as stale.
 
 mod dense;
 mod estimate;
@@ -21,32 +22,32 @@ mod tests;
 
 pub use self::parts::{DenseUpdate, Header};
 
-/// Number of registers.
+/// Number of registers in a HyperLogLog.
 pub const REGISTERS: usize = 1 << 14;
 
 const MAGIC: &[u8; 4] = b"HYLL";
-/// The size of what precedes the registers, in bytes.
+/// Length in bytes of the header that precedes the registers.
 pub const HEADER: usize = 16;
-/// The number of the form, in the header.
+/// Offset of the header byte that selects the dense or sparse encoding.
 const FORM: usize = 4;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
-/// The cached estimate, in the header.
+/// The byte range of the cached cardinality estimate within the header.
 const ESTIMATE: std::ops::Range<usize> = 8..16;
 const OUTDATED: u64 = 1 << 63;
 
-/// Why a value is no HyperLogLog.
+/// The reason why a string is not a valid HyperLogLog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HyperLogLogError {
-    /// It is another string.
+    /// The string does not have a valid HyperLogLog header.
     #[error("WRONGTYPE Key is not a valid HyperLogLog string value.")]
     OtherString,
-    /// Its registers are malformed.
+    /// The header is valid, but the registers are malformed.
     #[error("INVALIDOBJ Corrupted HLL object detected")]
     Corrupt,
 }
 
-/// The values of all registers, a byte each.
+/// The decoded registers of a HyperLogLog, with one byte per register.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registers(Box<[u8; REGISTERS]>);
 
@@ -57,14 +58,14 @@ impl Default for Registers {
 }
 
 impl Registers {
-    /// The estimate.
+    /// Returns the estimated cardinality.
     pub fn estimate(&self) -> u64 {
         let mut histogram = [0; 64];
         self.0.iter().for_each(|value| histogram[usize::from(*value)] += 1);
         estimate::estimate(&histogram)
     }
 
-    /// The values in order.
+    /// Returns the register values in index order.
     pub fn values(&self) -> &[u8] {
         &*self.0
     }
@@ -74,7 +75,7 @@ impl Registers {
     }
 }
 
-/// A value that is a HyperLogLog.
+/// A HyperLogLog in its Redis string encoding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HyperLogLog {
     bytes: Vec<u8>,
@@ -93,21 +94,21 @@ impl Default for HyperLogLog {
 }
 
 impl HyperLogLog {
-    /// Checks the header, not the registers.
+    /// Wraps an encoded HyperLogLog, validating the header but not the registers.
     ///
     /// # Errors
-    /// [`HyperLogLogError::OtherString`].
+    /// Returns [`HyperLogLogError::OtherString`] if the header is invalid.
     pub fn new(bytes: Vec<u8>) -> Result<HyperLogLog, HyperLogLogError> {
         Header::new(&bytes, bytes.len())?;
         Ok(HyperLogLog { bytes, longest: sparse::LONGEST })
     }
 
-    /// Sets the size in bytes above which a change makes it dense.
+    /// Sets the size in bytes above which an update converts the sparse encoding to the dense one.
     pub fn limit_sparse_form(&mut self, longest: usize) {
         self.longest = longest;
     }
 
-    /// The value to store.
+    /// Returns the encoded bytes, which are stored as the key's string value.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -120,16 +121,16 @@ impl HyperLogLog {
         self.bytes[FORM] == DENSE
     }
 
-    /// Adds an element. Returns whether a register has changed.
+    /// Adds an element and returns whether a register changed.
     ///
     /// # Errors
-    /// [`HyperLogLogError::Corrupt`].
+    /// Returns [`HyperLogLogError::Corrupt`] if the registers are malformed.
     pub fn add(&mut self, element: &[u8]) -> Result<bool, HyperLogLogError> {
         let (index, value) = hash::register(element);
         self.raise(index, value)
     }
 
-    /// Raises a register to `value`. Returns whether it was lower.
+    /// Raises a register to at least `value` and returns whether it changed.
     fn raise(&mut self, index: usize, value: u8) -> Result<bool, HyperLogLogError> {
         if !self.is_dense() {
             match sparse::raise(&mut self.bytes, index, value, self.longest)? {
@@ -141,10 +142,10 @@ impl HyperLogLog {
         Ok(dense::raise(&mut self.bytes[HEADER..], index, value))
     }
 
-    /// Gives the registers the dense form.
+    /// Converts the registers to the dense encoding.
     ///
     /// # Errors
-    /// [`HyperLogLogError::Corrupt`].
+    /// Returns [`HyperLogLogError::Corrupt`] if the registers are malformed.
     pub fn make_dense(&mut self) -> Result<(), HyperLogLogError> {
         if self.is_dense() {
             return Ok(());
@@ -161,10 +162,10 @@ impl HyperLogLog {
         outdate(&mut self.bytes);
     }
 
-    /// The estimate: the cached one, if it is up to date.
+    /// Returns the estimated cardinality, using the cached value if it is current.
     ///
     /// # Errors
-    /// [`HyperLogLogError::Corrupt`].
+    /// Returns [`HyperLogLogError::Corrupt`] if the registers are malformed.
     pub fn estimate(&self) -> Result<u64, HyperLogLogError> {
         let cached = Header::new(&self.bytes, self.bytes.len())?.cached_estimate();
         let count = || match self.is_dense() {
@@ -174,21 +175,21 @@ impl HyperLogLog {
         cached.map_or_else(|| Ok(estimate::estimate(&count()?)), Ok)
     }
 
-    /// The registers.
+    /// Decodes all registers.
     ///
     /// # Errors
-    /// [`HyperLogLogError::Corrupt`].
+    /// Returns [`HyperLogLogError::Corrupt`] if they are malformed.
     pub fn registers(&self) -> Result<Registers, HyperLogLogError> {
         let mut registers = Registers::default();
         self.merge_into(&mut registers)?;
         Ok(registers)
     }
 
-    /// The runs of the sparse form as `PFDEBUG DECODE` prints them, such as `Z:8581 v:1,1 z:9`.
-    /// `None` if the form is dense.
+    /// Formats the runs of the sparse encoding as `PFDEBUG DECODE` does, for example
+    /// `Z:8581 v:1,1 z:9`. Returns `None` for the dense encoding.
     ///
     /// # Errors
-    /// [`HyperLogLogError::Corrupt`].
+    /// Returns [`HyperLogLogError::Corrupt`] if the runs are malformed.
     pub fn runs_as_text(&self) -> Result<Option<String>, HyperLogLogError> {
         if self.is_dense() {
             return Ok(None);
@@ -197,10 +198,10 @@ impl HyperLogLog {
         Ok(Some(runs.collect::<Result<Vec<String>, HyperLogLogError>>()?.join(" ")))
     }
 
-    /// Raises `registers` to the values of this one.
+    /// Merges this HyperLogLog into `registers`, keeping the maximum of each register.
     ///
     /// # Errors
-    /// [`HyperLogLogError::Corrupt`].
+    /// Returns [`HyperLogLogError::Corrupt`] if the encoded registers are malformed.
     pub fn merge_into(&self, registers: &mut Registers) -> Result<(), HyperLogLogError> {
         let packed = &self.bytes[HEADER..];
         if self.is_dense() {
@@ -222,10 +223,10 @@ impl HyperLogLog {
         if next == REGISTERS { Ok(()) } else { Err(HyperLogLogError::Corrupt) }
     }
 
-    /// Raises the registers of this one to `registers`.
+    /// Merges `registers` into this HyperLogLog, keeping the maximum of each register.
     ///
     /// # Errors
-    /// [`HyperLogLogError::Corrupt`].
+    /// Returns [`HyperLogLogError::Corrupt`] if the encoded registers are malformed.
     pub fn merge(&mut self, registers: &Registers) -> Result<(), HyperLogLogError> {
         for (index, value) in registers.0.iter().enumerate().filter(|(_, value)| **value > 0) {
             self.raise(index, *value)?;

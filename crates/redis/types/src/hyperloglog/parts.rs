@@ -1,4 +1,4 @@
-//! The parts of a HyperLogLog that a command can use without the rest: the header, and one register.
+//! Access to a HyperLogLog's header or a single register without loading the whole value.
 
 use std::ops::Range;
 
@@ -9,10 +9,10 @@ use super::{DENSE, ESTIMATE, FORM, HEADER, HyperLogLogError, MAGIC, OUTDATED, SP
 pub struct Header([u8; HEADER]);
 
 impl Header {
-    /// The header of a string of `length` bytes that begins with `start`.
+    /// Parses the header from `start`, the first bytes of a string whose total length is `length`.
     ///
     /// # Errors
-    /// [`HyperLogLogError::OtherString`].
+    /// Returns [`HyperLogLogError::OtherString`] if the string is not a HyperLogLog.
     pub fn new(start: &[u8], length: usize) -> Result<Header, HyperLogLogError> {
         let header = start.first_chunk::<HEADER>().filter(|bytes| {
             bytes.starts_with(MAGIC)
@@ -28,21 +28,21 @@ impl Header {
         self.0[FORM] == DENSE
     }
 
-    /// `None` if the estimate is outdated.
+    /// Returns the cached cardinality estimate, or `None` if it is stale.
     pub fn cached_estimate(self) -> Option<u64> {
         let bytes = self.0[ESTIMATE].iter().rev();
         let cached = bytes.fold(0u64, |number, byte| number << 8 | u64::from(*byte));
         (cached & OUTDATED == 0).then_some(cached)
     }
 
-    /// The bytes of the header with an outdated estimate.
+    /// Returns the header bytes with the cached estimate marked as stale.
     pub fn outdated(mut self) -> [u8; HEADER] {
         super::outdate(&mut self.0);
         self.0
     }
 }
 
-/// The addition of an element to a dense HyperLogLog.
+/// The register update that adds one element to a dense HyperLogLog.
 #[derive(Clone, Copy, Debug)]
 pub struct DenseUpdate {
     index: usize,
@@ -55,13 +55,14 @@ impl DenseUpdate {
         DenseUpdate { index, value }
     }
 
-    /// The bytes of the string that contain the register.
+    /// Returns the byte range of the string that contains the affected register.
     pub fn bytes(self) -> Range<usize> {
         let start = HEADER + self.index / GROUP * GROUP_BYTES;
         start..start + GROUP_BYTES
     }
 
-    /// Raises the register in these [`bytes`](DenseUpdate::bytes). Returns whether it was lower.
+    /// Applies the update to the slice identified by [`bytes`](DenseUpdate::bytes). Returns whether
+    /// the register changed.
     pub fn apply(self, bytes: &mut [u8]) -> bool {
         dense::raise(bytes, self.index % GROUP, self.value)
     }

@@ -1,4 +1,4 @@
-//! The sparse form: runs of registers with the same value.
+//! The sparse HyperLogLog encoding, which run-length encodes the registers.
 //!
 //! ```text
 //!  00llllll            l + 1 registers are 0           up to 64
@@ -10,17 +10,17 @@ use std::fmt;
 
 use super::{HEADER, HyperLogLogError};
 
-/// The usual maximum size of a sparse HyperLogLog, in bytes.
+/// The default maximum size of a sparse HyperLogLog, in bytes.
 pub(super) const LONGEST: usize = 3000;
-/// The largest value of a register in this form.
+/// The largest register value that the sparse encoding can represent.
 const HIGHEST_VALUE: u8 = 32;
-/// The longest runs of zeros in one byte, and of another value.
+/// The longest run of zero registers that can be encoded in one byte.
 const LONGEST_ZEROS: usize = 64;
 const LONGEST_VALUES: usize = 4;
-/// Number of runs around a change that may be joined.
+/// Number of runs around an update that are considered for merging.
 const JOINED: usize = 5;
 
-/// Registers that follow each other and have the same value.
+/// A run of consecutive registers with the same value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Run {
     pub(super) value: u8,
@@ -42,13 +42,13 @@ impl fmt::Display for Run {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Raised {
     Yes,
-    /// The register was as high already.
+    /// The register already held at least the requested value.
     No,
-    /// The change needs the dense form; nothing has changed.
+    /// The update requires the dense encoding, so nothing was changed.
     TooLarge,
 }
 
-/// The first run, and its size in bytes.
+/// Decodes the first run and returns it with its encoded size in bytes.
 fn first(bytes: &[u8]) -> Option<(Run, usize)> {
     match *bytes {
         [head @ 0x80..=0xff, ..] => {
@@ -63,7 +63,7 @@ fn first(bytes: &[u8]) -> Option<(Run, usize)> {
     }
 }
 
-/// All runs.
+/// Iterates over the runs in sparse-encoded register data.
 pub(super) fn runs(mut bytes: &[u8]) -> impl Iterator<Item = Result<Run, HyperLogLogError>> {
     std::iter::from_fn(move || {
         if bytes.is_empty() {
@@ -78,7 +78,7 @@ pub(super) fn runs(mut bytes: &[u8]) -> impl Iterator<Item = Result<Run, HyperLo
     })
 }
 
-/// How many registers have each value.
+/// Counts how many registers hold each possible value.
 pub(super) fn histogram(bytes: &[u8]) -> Result<[u32; 64], HyperLogLogError> {
     let mut counts = [0; 64];
     let mut left = super::REGISTERS;
@@ -90,7 +90,7 @@ pub(super) fn histogram(bytes: &[u8]) -> Result<[u32; 64], HyperLogLogError> {
     if left == 0 { Ok(counts) } else { Err(HyperLogLogError::Corrupt) }
 }
 
-/// Appends a run, unless it is empty. It must fit into one.
+/// Appends a run unless it is empty. The run must fit in a single opcode.
 pub(super) fn write(into: &mut Vec<u8>, Run { value, length }: Run) {
     let Some(more) = length.checked_sub(1) else { return };
     if value > 0 {
@@ -102,7 +102,8 @@ pub(super) fn write(into: &mut Vec<u8>, Run { value, length }: Run) {
     }
 }
 
-/// Raises a register of a HyperLogLog, whose header precedes the runs.
+/// Raises a register to at least `value`. `bytes` is the whole sparse HyperLogLog, including its
+/// header.
 pub(super) fn raise(
     bytes: &mut Vec<u8>,
     index: usize,
@@ -112,7 +113,8 @@ pub(super) fn raise(
     if value > HIGHEST_VALUE {
         return Ok(Raised::TooLarge);
     }
-    // The run that contains the register, the one before it, and the first register of the run.
+    // Find the run that contains the register, tracking its offset, the previous run's offset, and
+    // its first register index.
     let mut place = HEADER;
     let mut previous = HEADER;
     let mut start = 0;
@@ -138,7 +140,8 @@ pub(super) fn raise(
     Ok(Raised::Yes)
 }
 
-/// Joins runs of the same value from `place` on, as far as a change can have made them neighbors.
+/// Merges adjacent runs of equal value, examining only the few runs from offset `place` that an
+/// update can affect.
 fn join(bytes: &mut Vec<u8>, mut place: usize) {
     for _ in 0..JOINED {
         let Some((run, size)) = bytes.get(place..).and_then(first) else { return };

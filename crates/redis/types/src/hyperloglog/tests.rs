@@ -1,4 +1,4 @@
-//! The expected bytes and estimates are those of Redis 7.0.
+//! Tests HyperLogLogs against encodings and estimates recorded from Redis 7.0.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn hexadecimal(value: &HyperLogLog) -> String {
     value.as_bytes().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// As `PFADD` does.
+/// Adds elements and invalidates the cached estimate, as `PFADD` does.
 fn add(value: &mut HyperLogLog, elements: impl IntoIterator<Item = impl AsRef<[u8]>>) {
     for element in elements {
         if value.add(element.as_ref()).unwrap() {
@@ -21,7 +21,7 @@ fn of_numbers(count: u32) -> HyperLogLog {
     value
 }
 
-/// FNV-1a.
+/// Computes the 64-bit FNV-1a hash of `bytes`.
 fn checksum(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum: u64, byte| {
         (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)

@@ -1,4 +1,5 @@
-//! Turns JSON or CBOR into compact text. It builds no tree, which could take a hundred times the memory.
+//! Converts JSON or CBOR to compact JSON text in a streaming fashion. Building a syntax tree could
+//! take a hundred times as much memory.
 
 use std::fmt;
 
@@ -7,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::typed_array::TypedArray;
 
-/// `None` if the text is malformed, or nested too deeply.
+/// Normalizes JSON to compact text. Returns `None` if it is malformed or nested too deeply.
 pub(super) fn from_text(text: &[u8]) -> Option<Vec<u8>> {
     let mut compact = Vec::with_capacity(text.len());
     let mut parser = serde_json::Deserializer::from_slice(text);
@@ -15,7 +16,8 @@ pub(super) fn from_text(text: &[u8]) -> Option<Vec<u8>> {
     parser.end().ok().map(|()| compact)
 }
 
-/// The result needs a check: CBOR allows deeper nesting, and other names than strings.
+/// Converts CBOR to compact JSON text. The caller must validate the result, because CBOR allows
+/// deeper nesting and non-string keys.
 pub(super) fn from_cbor(mut bytes: &[u8]) -> Option<Vec<u8>> {
     let Compact(text) = ciborium::de::from_reader_with_recursion_limit(&mut bytes, 128).ok()?;
     bytes.is_empty().then_some(text)
@@ -30,7 +32,7 @@ impl<'de> Deserialize<'de> for Compact {
     }
 }
 
-/// Appends one value to a text.
+/// A serde visitor that appends one value to a buffer as compact JSON.
 pub(super) struct Append<'t>(pub &'t mut Vec<u8>);
 
 impl Append<'_> {
@@ -38,7 +40,7 @@ impl Append<'_> {
         serde_json::to_writer(self.0, &value).map_err(E::custom)
     }
 
-    /// Redis writes an exponent without `+`.
+    /// Appends a float, omitting the `+` from its exponent as Redis does.
     pub fn float<E: de::Error>(self, number: f64) -> Result<(), E> {
         let start = self.0.len();
         Append(self.0).scalar(number)?;
@@ -48,7 +50,7 @@ impl Append<'_> {
         Ok(())
     }
 
-    /// Ends an array or an object, each of whose elements was followed by a comma.
+    /// Closes an array or object, removing the trailing comma after its last element.
     pub fn close(self, bracket: u8) {
         self.0.pop_if(|last| *last == b',');
         self.0.push(bracket);
@@ -118,7 +120,8 @@ impl<'de> Visitor<'de> for Append<'_> {
         Ok(())
     }
 
-    /// `ciborium` presents a value with a tag as a variant with these two fields.
+    /// Handles a tagged CBOR value, which `ciborium` presents as an enum variant holding the tag
+    /// and the value.
     fn visit_enum<A: EnumAccess<'de>>(self, tagged: A) -> Result<(), A::Error> {
         let (_, fields) = tagged.variant::<String>()?;
         fields.tuple_variant(2, TypedArray(self.0))

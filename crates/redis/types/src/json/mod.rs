@@ -1,7 +1,8 @@
-//! JSON documents. The state is the compact text, so a read of the whole document parses nothing.
-//! A large document is stored as a [`tree`].
+//! The JSON document type. A document is stored as compact text, so reading all of it requires no
+//! parsing. A large document is stored as a [`tree`].
 //!
-//! In an RDB file, version 3 is one string with the text, and version 4 one string with CBOR.
+//! In an RDB file, a document is a single string, which contains JSON text in encoding version 3
+//! and CBOR in version 4.
 
 mod compact;
 #[cfg(test)]
@@ -16,17 +17,19 @@ use crate::rdb::{ModuleField, ModuleReader};
 use crate::types::{TypeInfo, is_module, is_root};
 
 const CBOR_VERSION: u16 = 4;
-/// Upper bound for the text of one byte of CBOR, in bytes. Floats of 16 bits grow most.
+/// Upper bound on the bytes of JSON text produced per byte of CBOR. The worst case is 16-bit
+/// floats.
 const TEXT_OF_CBOR_BYTE: usize = 10;
 /// Upper bound for the compact text of one byte of JSON, in bytes.
 const TEXT_OF_JSON_BYTE: usize = 4;
 
-/// The text of a document.
+/// A JSON document, held as compact text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Json(pub Vec<u8>);
 
 impl Json {
-    /// The record with this text. Its header is the type, and an empty body.
+    /// Encodes a document's text as a stored record. The header consists of the type number and a
+    /// body length of 0.
     pub fn record(text: &[u8]) -> Vec<u8> {
         [&[Json::INFO.number, 0], text].concat()
     }
@@ -49,7 +52,8 @@ impl DataType for Json {
     const RDB_VERSION: u16 = 3;
 
     fn decode(state: &[u8]) -> Option<Json> {
-        // The text is not compared with the result: another release may print floats differently.
+        // The input need not equal its normalized form, because another release may format floats
+        // differently.
         compact::from_text(state).map(Json)
     }
 
@@ -64,7 +68,8 @@ impl DataType for Json {
     fn read_rdb(from: &mut ModuleReader<'_, '_>) -> Option<Json> {
         let bytes = from.string()?;
         let text = match from.version() {
-            // `1e15` has the longest compact text, `1000000000000000.0`.
+            // Normalizing can expand the text. The worst case is `1e15`, which becomes
+            // `1000000000000000.0`.
             Json::RDB_VERSION => from
                 .charge(TEXT_OF_JSON_BYTE * bytes.len())
                 .and_then(|()| compact::from_text(&bytes)),
@@ -74,7 +79,7 @@ impl DataType for Json {
             }
             _ => None,
         }?;
-        // For the encoded state, and its check.
+        // Also charge for the memory needed to encode and validate the state.
         from.charge(text.len()).map(|()| Json(text))
     }
 
@@ -83,7 +88,7 @@ impl DataType for Json {
     }
 }
 
-/// The compact text, if this record of the store is a whole document.
+/// Returns the compact JSON text if this record holds an entire document.
 pub fn text_of(tag: ValueTag, value: &[u8]) -> Option<&[u8]> {
     if !is_module(tag) || is_root(tag) || value.first() != Some(&Json::INFO.number) {
         return None;

@@ -1,4 +1,4 @@
-//! The checks of text and of CBOR.
+//! Tests the validation of JSON text and its conversion from CBOR.
 
 use super::*;
 use crate::module::ModuleValue;

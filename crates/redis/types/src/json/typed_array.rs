@@ -1,4 +1,5 @@
-//! The arrays of numbers of RFC 8746: a tag for the type, and the little-endian bytes of all elements.
+//! Decodes CBOR typed arrays (RFC 8746), which consist of a tag for the element type and the
+//! little-endian bytes of all elements.
 
 use std::fmt;
 
@@ -8,10 +9,10 @@ use serde::{Deserialize, Deserializer};
 
 use super::compact::Append;
 
-/// Redis' own tag for bfloat16.
+/// The Redis-specific CBOR tag for an array of bfloat16 values.
 const BFLOAT16: u64 = 0x10000;
 
-/// Appends the array to a text.
+/// A serde visitor that appends a CBOR typed array to a buffer as JSON.
 pub(super) struct TypedArray<'t>(pub &'t mut Vec<u8>);
 
 impl TypedArray<'_> {
@@ -63,7 +64,8 @@ impl<'de> Visitor<'de> for TypedArray<'_> {
     }
 }
 
-/// The number with the fewest digits that rounds to `number`: 0.1, not 0.10000000149011612.
+/// Widens an `f32` through its shortest decimal representation, giving 0.1 rather than
+/// 0.10000000149011612.
 fn shortest(number: f32) -> f64 {
     format!("{number:e}").parse().unwrap_or(number.into())
 }

@@ -1,4 +1,5 @@
-//! Lists against a model, on random steps; and the sizes that Redis has.
+//! Tests lists against a model using random operations, and checks that the encoding thresholds
+//! match Redis.
 
 use std::collections::VecDeque;
 
@@ -14,7 +15,7 @@ enum Step {
     RemoveEqual(Vec<u8>, End, usize),
 }
 
-/// Few different items, some of which have a length of two bytes.
+/// Generates items from a small set, including some whose length needs two bytes to encode.
 fn item() -> impl Strategy<Value = Vec<u8>> {
     (0_u8..4, prop::sample::select(vec![0_usize, 1, 3, 127, 128, 300]))
         .prop_map(|(byte, length)| vec![byte; length])
@@ -127,7 +128,7 @@ fn the_encoding_depends_on_the_size_in_redis() {
         list.push(End::Right, std::iter::repeat_n(item.as_bytes(), count));
         list.encoding()
     };
-    // An item of one letter takes 3 bytes, a small number 2.
+    // In a listpack, a one-letter item takes 3 bytes and a small integer takes 2.
     assert_eq!([list(2728, "a"), list(2729, "a")], ["listpack", "quicklist"]);
     assert_eq!([list(4092, "7"), list(4093, "7")], ["listpack", "quicklist"]);
 }

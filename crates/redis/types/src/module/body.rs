@@ -1,4 +1,4 @@
-//! The body of a value while a command reads and changes it.
+//! Caches the chunks of a module value's body while a command reads and modifies it.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,21 +7,22 @@ use std::ops::Range;
 use super::patch::{PATCH_OFFSET, Patch};
 use super::stored::{CHUNK, used_chunks};
 
-/// What a type sees of its body. Bytes that were never written are zeros.
+/// Random access to the body of a module-type value. Bytes that were never written read as zeros.
 pub trait Body {
     type Error;
 
-    /// Fills `into` with the bytes from `at` on.
+    /// Fills `into` with the bytes starting at offset `at`.
     fn read(&mut self, at: usize, into: &mut [u8]) -> Result<(), Self::Error>;
 
     fn write(&mut self, at: usize, bytes: &[u8]) -> Result<(), Self::Error>;
 }
 
-/// A chunk to which its patch was applied.
+/// A chunk of a value's body, with its patch already applied.
 #[derive(Debug)]
 pub struct Chunk {
     bytes: [u8; CHUNK],
-    /// The difference from its record. `None` if the record must be written.
+    /// The bits in which this chunk differs from its stored record, or `None` if the whole record
+    /// must be rewritten.
     patch: Option<Patch>,
     has_stored_patch: bool,
 }
@@ -35,7 +36,8 @@ impl Chunk {
         Chunk { bytes, patch: Some(patch), has_stored_patch: !patch.as_bytes().is_empty() }
     }
 
-    /// The elements that store a change of the chunk at `start`, with their positions.
+    /// Returns the positions and contents of the elements to write for the modified chunk at
+    /// `start`.
     fn elements(&self, start: usize) -> impl Iterator<Item = (usize, &[u8])> {
         let whole = self.patch.is_none().then_some((start, &self.bytes[..]));
         let patch =
@@ -44,8 +46,8 @@ impl Chunk {
     }
 }
 
-/// The chunks that a command has used, by their first byte. The functions call `load` once for each
-/// further chunk, with its position.
+/// A cache of the body chunks that a command has accessed, keyed by offset. Its methods call `load`
+/// once for each chunk that is not cached yet.
 #[derive(Debug, Default)]
 pub struct OpenBody {
     loaded: BTreeMap<usize, Box<Chunk>>,
@@ -53,7 +55,8 @@ pub struct OpenBody {
 }
 
 impl OpenBody {
-    /// The body of a packed value. The store has none of its chunks, so they count as changed.
+    /// Opens the body of a packed value. None of its chunks are stored separately yet, so all
+    /// non-zero chunks are marked as changed.
     pub fn of(body: &[u8]) -> OpenBody {
         let unstored = |bytes| Box::new(Chunk { bytes, patch: None, has_stored_patch: false });
         let loaded: BTreeMap<_, _> = used_chunks(body).map(|(at, it)| (at, unstored(it))).collect();
@@ -92,7 +95,8 @@ impl OpenBody {
         Ok(())
     }
 
-    /// The chunks and patches that must be written for a body of this length, with their positions.
+    /// Iterates over the positions and contents of the chunks and patches to write for a body of
+    /// `length` bytes.
     pub fn changed(&self, length: usize) -> impl Iterator<Item = (usize, &[u8])> {
         self.changed.range(..length).flat_map(|start| self.loaded[start].elements(*start))
     }
@@ -109,8 +113,8 @@ impl OpenBody {
     }
 }
 
-/// Divides the `length` bytes from `at` on by chunk. Yields the position of each chunk, and the place
-/// of the overlap both in the chunk and in those bytes.
+/// Splits the `length` bytes at offset `at` along chunk boundaries. Yields each chunk's offset and
+/// the overlapping range, relative to both the chunk and `at`.
 fn parts(at: usize, length: usize) -> impl Iterator<Item = (usize, Range<usize>, Range<usize>)> {
     (at - at % CHUNK..at + length).step_by(CHUNK).map(move |start| {
         let from = start.max(at);

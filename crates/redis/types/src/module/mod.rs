@@ -1,12 +1,17 @@
-//! Module types: all types besides the six of Redis itself. Redis gets them from modules; here each is a
-//! [`DataType`] and a row of the table of types.
+//! Support for module types, meaning all data types other than the six built into Redis. Redis
+//! loads them from modules, whereas here each is a [`DataType`] implementation registered in the
+//! table of types.
+//!
+//! A value consists of a state and an optional body. A Bloom filter, for example, keeps its
+//! parameters in the state and its bit arrays in the body.
 //!
 //! ```text
 //!  state   what the type decodes. Each change writes all of it.
 //!  body    optional bytes, at first zeros. A change writes only the chunks that it touches.
 //! ```
 //!
-//! `stored` has the records, and `body` the changes of a command. Neither knows what the bytes mean.
+//! The `stored` submodule defines the record formats, and `body` tracks a command's changes. Both
+//! treat the bytes as opaque.
 
 mod body;
 mod patch;
@@ -23,50 +28,61 @@ pub(crate) use self::stored::{chunk_start, copy_chunk, scatter};
 use crate::rdb::{ModuleField, ModuleReader};
 use crate::types::TypeInfo;
 
-/// The state of a value of a module type.
+/// The decoded state of a module-type value, such as a Bloom filter or JSON document, and its
+/// serialization.
 pub trait DataType: Sized {
     const INFO: TypeInfo;
-    /// The version of the form that [`write_rdb`](DataType::write_rdb) returns, below 1024.
+    /// The encoding version of the fields returned by [`write_rdb`](DataType::write_rdb). Must be
+    /// less than 1024.
     const RDB_VERSION: u16 = 0;
-    /// Without one, a backup has each value as one `RESTORE`, which must fit into a request.
+    /// Commands for recreating a value in pieces. Without them, a backup stores each value as a
+    /// single `RESTORE`, which must fit in one request.
     const LOADER: Option<Loader> = None;
 
-    /// `None` unless commands could have created this state. Clients can choose the bytes.
+    /// Decodes and validates a state from untrusted bytes. Returns `None` unless commands could
+    /// have produced this state.
     fn decode(state: &[u8]) -> Option<Self>;
 
-    /// As [`decode`](DataType::decode), for a state from the store. A type may leave out slow checks.
+    /// Like [`decode`](DataType::decode), but for a state read from the store, so expensive checks
+    /// may be skipped.
     fn decode_stored(state: &[u8]) -> Option<Self> {
         Self::decode(state)
     }
 
     fn encode(&self) -> Vec<u8>;
 
-    /// At most [`MAX_BODY`] bytes. A body can grow, but never shrinks.
+    /// Returns the length of the value's body, at most [`MAX_BODY`] bytes. A body may grow but
+    /// never shrinks.
     fn body_length(&self) -> usize {
         0
     }
 
-    /// Reads the fields of a value in an RDB file or a payload of `DUMP`. The result is checked with
-    /// [`decode`](DataType::decode). The default is for types that no Redis has.
+    /// Reads a value from an RDB file or `DUMP` payload. The result is then validated with
+    /// [`decode`](DataType::decode). The default implementation suits types that do not exist in
+    /// Redis.
     fn read_rdb(reader: &mut ModuleReader<'_, '_>) -> Option<Self> {
         let value = Self::decode(&reader.string()?)?;
         reader.body()?;
         (reader.version() == Self::RDB_VERSION).then_some(value)
     }
 
-    /// The fields for [`read_rdb`](DataType::read_rdb). They contain the whole body, in order.
+    /// Returns the RDB fields that [`read_rdb`](DataType::read_rdb) reads back. Together they must
+    /// cover the whole body, in order.
     fn write_rdb(&self) -> Vec<ModuleField> {
         vec![ModuleField::String(self.encode()), ModuleField::Body(0..self.body_length())]
     }
 }
 
-/// Commands of a type that build a value in pieces. The key is the first argument of each, and has no
-/// flag `access`: a restore into a running server refuses commands that may return data.
-/// Replicas also get them, so their names need the dot by which the server recognizes a module.
+/// The commands that recreate a module-type value in pieces.
+///
+/// Each command must take the key as its first argument, without the `access` flag, because a
+/// restore into a running server rejects commands that may return data. The commands are also sent
+/// to replicas, so their names must contain the dot by which the server recognizes module commands.
 #[derive(Clone, Copy, Debug)]
 pub struct Loader {
-    /// Gives a missing key this state, and a body of zeros.
+    /// Builds the command that creates a key with the given state and an all-zero body.
     pub create: fn(key: &[u8], state: &[u8]) -> Command,
-    /// Writes bytes of the body from `at` on. They are within one [`ModuleField::Body`].
+    /// Builds the command that writes `bytes` at offset `at` of the body. The bytes fall within a
+    /// single [`ModuleField::Body`].
     pub fill: fn(key: &[u8], at: usize, bytes: &[u8]) -> Command,
 }

@@ -1,7 +1,8 @@
-//! The few bits in which a chunk of a body differs from its record.
+//! Patches, which record the few bits in which a body chunk differs from its stored record.
 //!
-//! An item of a Bloom filter changes one bit in each of several chunks. So it writes their patches,
-//! and a chunk itself only when its patch is full.
+//! Adding an item to a Bloom filter changes one bit in each of several chunks. To reduce write
+//! amplification, only the patches of those chunks are written, and a chunk itself is rewritten
+//! only when its patch is full.
 //!
 //! ```text
 //!  patch   number of an inverted bit, u16 │ …      at the position of its chunk plus 1
@@ -9,9 +10,10 @@
 
 use super::stored::CHUNK;
 
-/// The distance of a patch from the position of its chunk.
+/// A patch is stored at its chunk's position plus this offset.
 pub const PATCH_OFFSET: usize = 1;
-/// Maximum length of a patch, in bytes. It minimizes the mean of the bytes written for a bit.
+/// Maximum length of a patch in bytes, chosen to minimize the average bytes written per changed
+/// bit.
 const LONGEST: usize = 48;
 
 #[derive(Clone, Copy, Debug)]
@@ -23,7 +25,7 @@ pub struct Patch {
 impl Patch {
     pub const EMPTY: Patch = Patch { bytes: [0; LONGEST], length: 0 };
 
-    /// `None` if the bytes are malformed.
+    /// Decodes a stored patch. Returns `None` if it is malformed.
     pub fn decode(bytes: &[u8]) -> Option<Patch> {
         let mut patch = Patch::EMPTY;
         patch.push(bytes)?;
@@ -34,13 +36,15 @@ impl Patch {
         &self.bytes[..self.length]
     }
 
-    /// For each inverted bit: its byte in the chunk, and its mask.
+    /// Iterates over the flipped bits, yielding the byte offset in the chunk and the bit mask for
+    /// each.
     pub(super) fn bits(&self) -> impl Iterator<Item = (usize, u8)> {
         let numbers = self.as_bytes().as_chunks().0.iter().map(|it| u16::from_le_bytes(*it));
         numbers.map(|number| (usize::from(number / 8), 1 << (number % 8)))
     }
 
-    /// Adds a change of the bytes from `at` on. `None` if it does not fit.
+    /// Records the bits that differ between `old` and `new` at offset `at`. Returns `None` if the
+    /// patch would overflow.
     pub(super) fn with_change(mut self, at: usize, old: &[u8], new: &[u8]) -> Option<Patch> {
         for (at, (old, new)) in (at..).zip(old.iter().zip(new)) {
             let mut inverted = old ^ new;

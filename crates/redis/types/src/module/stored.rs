@@ -1,4 +1,4 @@
-//! The records of a value of a module type.
+//! The record formats of module-type values.
 //!
 //! ```text
 //!  packed   type u8 │                        length of the body, varint │ state │ body
@@ -7,7 +7,7 @@
 //!  patch    the bits that have changed since the chunk was written, see `patch`
 //! ```
 //!
-//! A missing chunk consists of zeros. So a new body of any length takes no room.
+//! A missing chunk reads as zeros, so a newly created body takes no space regardless of its length.
 
 use aryavarth_resp::{Command, cmd};
 
@@ -23,14 +23,16 @@ use crate::types::ModuleType;
 /// Length of a chunk, in bytes.
 pub const CHUNK: usize = 512;
 pub const CHUNKS: MainParts = MainParts::only(Part::Body);
-/// Maximum length of a body that always stays in the record of its key, in bytes.
+/// A body of up to this many bytes is always stored inline in its key's record.
 pub const LONGEST_INLINE: usize = 700;
-/// Maximum length of a body, in bytes. A packed value, and the payload of `DUMP`, stay below 512 MiB.
+/// Maximum body length in bytes, chosen so that a packed value and its `DUMP` payload stay below
+/// 512 MiB.
 pub const MAX_BODY: usize = 511 << 20;
-/// Approximate length of a loader's command besides its key and its chunk, in bytes.
+/// Approximate size in bytes of a command that loads one chunk, excluding the key and the chunk
+/// itself.
 const COMMAND_OVERHEAD: usize = 64;
 
-/// A value without the bytes of its body.
+/// The type, state and body length of a module-type value, without the body itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header<'a> {
     pub module_type: ModuleType,
@@ -39,7 +41,8 @@ pub struct Header<'a> {
 }
 
 impl<'a> Header<'a> {
-    /// Also returns the body. `None` if the bytes are malformed, or the type is unknown.
+    /// Splits a packed value into its header and body. Returns `None` if it is malformed or its
+    /// type is unknown.
     pub fn of_packed(packed: &'a [u8]) -> Option<(Header<'a>, &'a [u8])> {
         let all = Header::read(*packed.first()?, &packed[1..])?;
         let (state, body) = all.state.split_at(all.state.len().checked_sub(all.body_length)?);
@@ -55,13 +58,13 @@ impl<'a> Header<'a> {
         Some(Header { module_type: ModuleType::numbered(number)?, body_length, state: rest })
     }
 
-    /// Whether the type accepts the state, and expects a body of this length.
+    /// Returns whether the state is valid for its type and consistent with the body length.
     pub fn is_valid(self) -> bool {
         self.body_length <= MAX_BODY
             && (self.module_type.functions().body_length)(self.state) == Some(self.body_length)
     }
 
-    /// The packed value up to its body.
+    /// Encodes the part of the packed value that precedes the body.
     pub(crate) fn encode(self) -> Vec<u8> {
         let mut bytes = vec![self.module_type.info().number];
         write_number(&mut bytes, self.body_length as u64);
@@ -73,7 +76,7 @@ impl<'a> Header<'a> {
         id.module_root(&self.encode())
     }
 
-    /// The packed value. `fill` gets its body, which consists of zeros.
+    /// Builds the packed value, calling `fill` to populate its zero-initialized body.
     pub fn pack<E>(self, fill: impl FnOnce(&mut [u8]) -> Result<(), E>) -> Result<Vec<u8>, E> {
         let mut packed = self.encode();
         let start = packed.len();
@@ -81,20 +84,21 @@ impl<'a> Header<'a> {
         fill(&mut packed[start..]).map(|()| packed)
     }
 
-    /// The packed value with these chunks. `None` if one is malformed.
+    /// Assembles the packed value from its body chunks. Returns `None` if a chunk is malformed.
     pub fn gather(self, mut chunks: impl Iterator<Item = Element>) -> Option<Vec<u8>> {
         self.pack(|body| chunks.try_for_each(|it| copy_chunk(it.borrowed(), 0, body)).ok_or(()))
             .ok()
     }
 
-    /// Whether the type has [commands](Header::commands) for so many chunks that are shorter than the body.
+    /// Returns whether the type supports chunk-loading [commands](Header::commands), and sending
+    /// `chunks` of them takes fewer bytes than the whole body.
     pub fn has_short_commands(self, key: &[u8], chunks: u64) -> bool {
         let length = chunks.saturating_mul((CHUNK + key.len() + COMMAND_OVERHEAD) as u64);
         self.module_type.functions().loader.is_some() && length < self.body_length as u64
     }
 
-    /// The commands that give `key` the value with these chunks, which must be in order. `None` if the type
-    /// has no loader, or the value is malformed.
+    /// Returns the commands that recreate the value at `key` from its chunks, which must be in
+    /// order. Returns `None` if the type has no loader or the value is malformed.
     pub fn commands(self, key: &[u8], chunks: &[Element]) -> Option<Vec<Command>> {
         let loader = self.module_type.functions().loader.filter(|_| self.is_valid())?;
         let starts = chunks.iter().map(|it| chunk_start(it.borrowed()));
@@ -102,7 +106,7 @@ impl<'a> Header<'a> {
         let mut commands = vec![cmd("DEL").arg(key), (loader.create)(key, self.state)];
         for field in rdb::module::fields(self) {
             let ModuleField::Body(range) = field else { continue };
-            // A chunk may belong to several fields.
+            // Search per field, because one chunk may overlap several fields.
             let first = starts.partition_point(|start| *start + CHUNK <= range.start);
             let end = starts.partition_point(|start| *start < range.end);
             let have_same_start =
@@ -120,7 +124,7 @@ impl<'a> Header<'a> {
     }
 }
 
-/// A whole value in memory. It is [valid](Header::is_valid).
+/// A complete module-type value in memory, which is guaranteed to be [valid](Header::is_valid).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ModuleValue {
     module_type: ModuleType,
@@ -151,7 +155,7 @@ impl ModuleValue {
     }
 }
 
-/// Calls `put` with the chunks of a long body that are not only zeros.
+/// Calls `put` for each non-zero chunk of `body`, unless the body is short enough to stay inline.
 pub(crate) fn scatter(body: &[u8], put: &mut Put<'_>) -> Scattered {
     if body.len() <= LONGEST_INLINE {
         return Scattered::No;
@@ -160,7 +164,7 @@ pub(crate) fn scatter(body: &[u8], put: &mut Put<'_>) -> Scattered {
     Scattered::Yes
 }
 
-/// The chunks that are not only zeros, with their positions.
+/// Iterates over the non-zero chunks of `body`, together with their offsets.
 pub(super) fn used_chunks(body: &[u8]) -> impl Iterator<Item = (usize, [u8; CHUNK])> {
     let chunks = body.chunks(CHUNK).map(|bytes| {
         let mut chunk = [0; CHUNK];
@@ -170,7 +174,8 @@ pub(super) fn used_chunks(body: &[u8]) -> impl Iterator<Item = (usize, [u8; CHUN
     (0..).step_by(CHUNK).zip(chunks).filter(|(_, chunk)| *chunk != [0; CHUNK])
 }
 
-/// The position of the first byte of a chunk, or of the chunk of a patch. `None` if it is malformed.
+/// Returns the body offset of the chunk that this element stores or patches, or `None` if the
+/// element is malformed.
 pub(crate) fn chunk_start(chunk: ElementRef<'_>) -> Option<usize> {
     let start = usize::try_from(position(chunk.suffix())?).ok()?;
     let is_valid = match start % CHUNK {
@@ -181,8 +186,9 @@ pub(crate) fn chunk_start(chunk: ElementRef<'_>) -> Option<usize> {
     (is_valid && start < MAX_BODY).then_some(start - start % CHUNK)
 }
 
-/// Copies the overlap of a chunk into `part`, which begins at byte `at` of the body. `None` if the chunk is
-/// malformed, or outside of the part. A patch is applied, so it must follow its chunk.
+/// Copies the overlapping bytes of a chunk into `part`, which starts at body offset `at`. A patch
+/// element is applied instead of copied, so it must come after its chunk. Returns `None` if the
+/// element is malformed or does not overlap `part`.
 pub(crate) fn copy_chunk(chunk: ElementRef<'_>, at: usize, part: &mut [u8]) -> Option<()> {
     let start = chunk_start(chunk)?;
     let from = start.max(at);

@@ -1,4 +1,5 @@
-//! A type that only tests have: its row in the table is all that the other modules know of it.
+//! Tests module support with a test-only type, which the rest of the crate knows only through its
+//! row in the table of types.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -85,7 +86,8 @@ fn zeros_take_no_chunks_but_count_for_maxmemory() {
     assert_eq!(Header::of_root(&copy).unwrap().gather(chunks.into_iter()), Some(packed));
 }
 
-/// Otherwise the server would remove their chunks as garbage.
+/// The roots of types from newer releases must still parse, or the server would garbage-collect
+/// their chunks.
 #[test]
 fn the_roots_of_later_types_keep_their_chunks() {
     let id = CollectionId::new(Slot::of(b"k"), 7);

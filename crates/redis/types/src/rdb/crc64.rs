@@ -1,4 +1,4 @@
-//! The checksum of RDB files and of the payloads of `DUMP`.
+//! The CRC64 checksum used by RDB files and `DUMP` payloads.
 
 use crc::{CRC_64_REDIS, Crc, Table};
 
@@ -8,9 +8,10 @@ pub(super) fn checksum(bytes: &[u8]) -> u64 {
     CRC.checksum(bytes)
 }
 
-/// Extends the checksum `sum` of earlier bytes by `bytes`.
+/// Updates the running checksum `sum` with `bytes`.
 pub(super) fn extend(sum: u64, bytes: &[u8]) -> u64 {
-    // The library reflects an initial value, and `sum` is reflected already.
+    // Reverse the bits, because the library reflects its initial value and `sum` is already
+    // reflected.
     let mut digest = CRC.digest_with_initial(sum.reverse_bits());
     digest.update(bytes);
     digest.finalize()

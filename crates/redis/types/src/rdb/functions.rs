@@ -1,16 +1,16 @@
-//! `FUNCTION DUMP` and `FUNCTION RESTORE`: libraries of functions.
+//! Serializes function libraries for `FUNCTION DUMP` and `FUNCTION RESTORE`.
 
 use super::library::{entry_of_library, library_of};
 use super::string::{Reader, write_length};
 use super::{DumpError, seal, verify};
 use crate::catalog::Entry;
 
-/// The type of a library.
+/// The RDB opcode that introduces a function library.
 const FUNCTION: u8 = 245;
-/// The version of the first release of Redis with functions.
+/// The RDB version of the first Redis release that supports functions.
 const VERSION: u16 = 10;
 
-/// Serialises entries of the catalog as libraries.
+/// Serializes catalog entries as function libraries in a `FUNCTION DUMP` payload.
 pub fn encode_functions(entries: &[Entry]) -> Vec<u8> {
     let mut out = Vec::new();
     for code in entries.iter().map(library_of) {
@@ -21,10 +21,11 @@ pub fn encode_functions(entries: &[Entry]) -> Vec<u8> {
     seal(out, VERSION)
 }
 
-/// Reads the libraries of a payload, each of at most `longest` bytes.
+/// Decodes the libraries in a `FUNCTION DUMP` payload, each of which may be at most `longest`
+/// bytes.
 ///
 /// # Errors
-/// If the payload is malformed, or contains anything else.
+/// Fails if the payload is malformed or contains anything other than libraries.
 pub fn decode_functions(payload: &[u8], longest: usize) -> Result<Vec<Entry>, DumpError> {
     let (mut rest, _) = verify(payload)?;
     let mut entries = Vec::new();

@@ -1,5 +1,5 @@
-//! An entry of the catalog as a library. The RDB format has no other place for the definition of an
-//! index: any Redis 7 loads this library, and gives it back unchanged.
+//! Encodes search index definitions as Lua function libraries. The RDB format offers no other place
+//! for them, and any Redis 7 can load such a library and later return it unchanged.
 //!
 //! ```text
 //!  #!lua name=aryavarth_index_HASH
@@ -20,10 +20,12 @@ use crate::catalog::{Entry, IndexEntry};
 const HEADER: &str = "#!lua name=";
 const ALIASES: &str = "local aliases = ";
 const COMMAND: &str = "local command = ";
-/// No definition has a longer library, even with all aliases and only escaped bytes.
+/// Upper bound in bytes on a library that encodes an index definition, even with the maximum number
+/// of aliases and every byte escaped.
 const LONGEST: usize = 4 << 20;
 
-/// The entry for which a library stands.
+/// Converts library code into a catalog entry, recognizing libraries that encode an index
+/// definition.
 pub fn entry_of_library(code: Vec<u8>) -> Entry {
     read_index(&code).map_or(Entry::Library(code), Entry::Index)
 }
@@ -61,7 +63,8 @@ fn read_index(code: &[u8]) -> Option<IndexEntry> {
     Some(IndexEntry { name: command.nth(1)?, aliases, words: command.collect() })
 }
 
-/// A table of strings in Lua, on one line. No string contains a quote.
+/// Formats strings as a single-line Lua table. Quotes are escaped numerically, so none appear
+/// inside a string literal.
 fn list<'w>(words: impl Iterator<Item = &'w [u8]>) -> String {
     let quoted = words.map(|word| {
         let mut text = String::new();

@@ -1,10 +1,11 @@
-//! Listpacks in payloads: the packed items of small collections, since Redis 5. See
-//! [`listpack`](crate::listpack) for their bytes.
+//! Reads the listpacks in RDB payloads, which Redis has used to pack small collections since
+//! version 5. See [`listpack`](crate::listpack) for the format.
 
 use super::read::Take;
 use crate::listpack::{self, Items};
 
-/// Calls `take` with the items of a listpack. `None` if it is malformed, or `take` returns `None`.
+/// Calls `take` for each item of a listpack. Returns `None` if the listpack is malformed or `take`
+/// returns `None`.
 pub(super) fn items(bytes: &[u8], take: &mut Take<'_>) -> Option<()> {
     if !listpack::is_valid(bytes) {
         return None;
@@ -20,7 +21,7 @@ mod tests {
     use crate::listpack::Item;
     use crate::rdb::read::all;
 
-    /// The count of a listpack with too many items for this field.
+    /// The count stored in a listpack header when the number of items does not fit in 16 bits.
     const UNCOUNTED: u16 = u16::MAX;
 
     #[test]

@@ -6,15 +6,16 @@
 //!  111ooooo nnnnnnnn oooooooo   copies n + 9 bytes from o + 1 bytes before, which may overlap
 //! ```
 
-/// Maximum number of bytes for one compressed byte, rounded up: three bytes can become 264.
+/// The maximum LZF expansion factor: three compressed bytes can produce 264 bytes of output.
 const MAX_EXPANSION: usize = 88;
 
-/// Maximum length of the value that is compressed in these bytes.
+/// Returns an upper bound on the decompressed length of `packed`.
 pub(super) fn longest(packed: &[u8]) -> usize {
     packed.len().saturating_mul(MAX_EXPANSION)
 }
 
-/// Decompresses a value of at most `longest` bytes. `None` if it is longer or malformed.
+/// Decompresses `packed`. Returns `None` if it is malformed or the output would exceed `longest`
+/// bytes.
 pub(super) fn unpack(packed: &[u8], longest: usize) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(longest.min(self::longest(packed)));
     let mut rest = packed;

@@ -1,4 +1,4 @@
-//! `DUMP` and `RESTORE`: values as Redis serialises them, so that the two can exchange values.
+//! Redis's serialization format, which `DUMP` and `RESTORE` use to exchange values with Redis.
 //!
 //! ```text
 //!  ┌──────┬──────────────────────────────┬──────────────┬──────────────┐
@@ -7,12 +7,12 @@
 //!  └──────┴──────────────────────────────┴──────────────┴──────────────┘
 //! ```
 //!
-//! The value is what the RDB file format of Redis has. The checksum covers all before it. `DUMP`
-//! writes the oldest type that can represent the value, with the version of the first release that
-//! has this type. So all later releases accept it. `RESTORE` reads all types up to version 14, of
-//! Redis 2.6 to 8.8, and those of Valkey 9.
+//! The value is encoded as in an RDB file, and the checksum covers everything before it. For
+//! maximum compatibility, `DUMP` uses the oldest RDB type that can represent the value, along with
+//! the version that introduced that type, so every later release accepts the payload. `RESTORE`
+//! reads all types up to RDB version 14 (Redis 2.6 to 8.8) and those of Valkey 9.
 //!
-//! Like Redis, `RESTORE` ignores bytes between the value and the version.
+//! As in Redis, `RESTORE` ignores any bytes between the value and the version.
 //!
 //! ```text
 //!  string   lengths and strings          listpack, ziplist   packed elements; also intset and zipmap
@@ -55,7 +55,7 @@ use string::Reader;
 
 use crate::validity;
 
-/// The newest version of Redis' format that `RESTORE` reads, that of Redis 8.8.
+/// The newest RDB version that `RESTORE` accepts, which is written by Redis 8.8.
 const NEWEST_VERSION: u16 = 14;
 
 /// Why a payload cannot be restored.
@@ -67,10 +67,11 @@ pub enum DumpError {
     /// The checksum matches, but the value is malformed.
     #[error("Bad data format")]
     Format,
-    /// Redis may read the value, but it is too long for this server, or of a type that it lacks.
+    /// The value may be valid for Redis, but it is too large for this server or has an unsupported
+    /// type.
     #[error("Bad data format")]
     Unsupported,
-    /// Other clients use the memory that the value needs, or it needs more than all of them may.
+    /// Decoding the value needs more memory than remains in the budget shared by all clients.
     #[error("The value needs more memory than is left for clients (maxmemory-clients)")]
     Memory,
     /// The payload was made by `DUMP`, and not by `FUNCTION DUMP`.
@@ -78,18 +79,18 @@ pub enum DumpError {
     NotAFunction,
 }
 
-/// Reads the value of a payload. All its strings together have at most `longest` bytes.
+/// Decodes a `DUMP` payload, whose strings may total at most `longest` bytes.
 ///
 /// # Errors
-/// [`DumpError`].
+/// Returns a [`DumpError`] if the payload is corrupt, malformed or unsupported.
 pub fn decode(payload: &[u8], longest: usize) -> Result<Object, DumpError> {
     value(verify(payload)?, |value| Reader::new(value, longest))
 }
 
-/// Like [`decode`], but takes the memory for the value by `take_memory`.
+/// Like [`decode`], but reserves the memory for the value through `take_memory`.
 ///
 /// # Errors
-/// [`DumpError`].
+/// Returns a [`DumpError`] if the payload is invalid or a reservation is denied.
 pub fn decode_charged<'a>(
     payload: &'a [u8],
     longest: usize,
@@ -98,20 +99,21 @@ pub fn decode_charged<'a>(
     value(verify(payload)?, |value| Reader::charged(value, longest, take_memory))
 }
 
-/// Like [`decode`], but also accepts newer versions if the type is known.
+/// Like [`decode`], but also accepts newer RDB versions if the value's type is known.
 ///
 /// # Errors
-/// [`DumpError`].
+/// Returns a [`DumpError`] if the payload is corrupt, malformed or unsupported.
 pub fn decode_any_version(payload: &[u8], longest: usize) -> Result<Object, DumpError> {
     value(open(payload)?, |value| Reader::new(value, longest))
 }
 
-/// Whether a payload has a value of a module type.
+/// Returns whether a `DUMP` payload contains a module-type value.
 pub fn is_of_module(payload: &[u8]) -> bool {
     payload.first() == Some(&read::kind::MODULE)
 }
 
-/// Whether a payload of this server has a stream with idempotent producers.
+/// Returns whether a `DUMP` payload written by this server contains a stream with idempotent
+/// producers.
 pub fn has_producers(payload: &[u8]) -> bool {
     payload.first() == Some(&read::kind::STREAM_4)
 }
@@ -123,7 +125,8 @@ fn value<'a>(
     let (number, value) = body.split_first().ok_or(DumpError::Format)?;
     let kind = Dialect::of_version(version).kind(*number).ok_or(DumpError::Format)?;
     let mut reader = reader(value);
-    // Only the module that has written a value knows whether it is malformed.
+    // Report an unparsable module value as unsupported, because only the module that wrote it can
+    // tell whether it is malformed.
     let may_be_unknown =
         kind == read::kind::MODULE || (*number > read::kind::STREAM_5 && version >= NEWEST_VERSION);
     let object = read::object(kind, &mut reader).ok_or_else(|| match reader.lacks_memory() {
@@ -134,7 +137,7 @@ fn value<'a>(
     validity::check(&object).map_or(Err(DumpError::Format), |()| Ok(object))
 }
 
-/// Checks the version and the checksum. Returns the bytes before them, and the version.
+/// Verifies a payload's version and checksum, and returns its body and version.
 fn verify(payload: &[u8]) -> Result<(&[u8], u16), DumpError> {
     match open(payload)? {
         opened @ (_, ..=NEWEST_VERSION | Dialect::VALKEY_9) => Ok(opened),
@@ -142,7 +145,7 @@ fn verify(payload: &[u8]) -> Result<(&[u8], u16), DumpError> {
     }
 }
 
-/// Checks the checksum. Returns the bytes before the version, and the version.
+/// Verifies a payload's checksum, and returns its body and version.
 fn open(payload: &[u8]) -> Result<(&[u8], u16), DumpError> {
     let (covered, checksum) = payload.split_last_chunk().ok_or(DumpError::VersionOrChecksum)?;
     let (body, version) = covered.split_last_chunk().ok_or(DumpError::VersionOrChecksum)?;

@@ -1,4 +1,4 @@
-//! Values of module types.
+//! The RDB encoding of module-type values.
 //!
 //! ```text
 //!  id │ kind, field │ kind, field │ … │ 0        id: a name of 9 × 6 bits, and a version of 10 bits
@@ -11,7 +11,7 @@ use super::string::{Reader, write_length, write_string};
 use crate::module::{Header, ModuleValue};
 use crate::types::ModuleType;
 
-/// The kinds of fields.
+/// The field type code that terminates a module value.
 pub(super) const END: u64 = 0;
 pub(super) const SIGNED: u64 = 1;
 pub(super) const UNSIGNED: u64 = 2;
@@ -22,24 +22,24 @@ pub(super) const STRING: u64 = 5;
 /// [`read_spooled`] accepts this kind, which no file or payload may contain.
 pub(super) const SPOOLED: u64 = 63;
 
-/// The letters of names, each of which has 6 bits.
+/// The alphabet of module type names, whose characters are encoded in 6 bits each.
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const NAME_LENGTH: usize = 9;
 const VERSION_BITS: usize = 10;
 
-/// A part of a value in the RDB format.
+/// One field of a module value in the RDB format.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ModuleField {
-    /// Redis also uses this kind for signed integers.
+    /// An unsigned integer. Redis uses this field type for signed integers too.
     Unsigned(u64),
     Double(f64),
     String(Vec<u8>),
-    /// A string with these bytes of the body.
+    /// A string field that holds this byte range of the value's body.
     Body(Range<usize>),
 }
 
-/// Reads the [fields](ModuleField) of a value. Each function returns `None` if the next field has another
-/// kind, or exceeds a limit.
+/// Reads the [fields](ModuleField) of a module value. Each method returns `None` if the next field
+/// has a different type or exceeds a limit.
 pub struct ModuleReader<'r, 'a> {
     reader: &'r mut Reader<'a>,
     version: u16,
@@ -53,7 +53,7 @@ impl<'r, 'a> ModuleReader<'r, 'a> {
         ModuleReader { reader, version: version(id), body: Vec::new(), spooled: None }
     }
 
-    /// The version of the type that the writer had.
+    /// Returns the encoding version with which the value was written.
     pub fn version(&self) -> u16 {
         self.version
     }
@@ -70,12 +70,13 @@ impl<'r, 'a> ModuleReader<'r, 'a> {
         self.field(STRING)?.string()
     }
 
-    /// Called before the type allocates memory besides that of its strings.
+    /// Reserves memory for an allocation other than the strings being read. Call this before
+    /// allocating.
     pub fn charge(&mut self, bytes: usize) -> Option<()> {
         self.reader.charge(bytes)
     }
 
-    /// Appends a string to the body, and returns its length.
+    /// Reads a string field, appends it to the value's body, and returns its length.
     pub fn body(&mut self) -> Option<usize> {
         let bytes = match (self.reader.length()?, &mut self.spooled) {
             (STRING, _) => self.reader.string()?,
@@ -86,7 +87,8 @@ impl<'r, 'a> ModuleReader<'r, 'a> {
             }
             _ => return None,
         };
-        // The reader has charged only for the first copy.
+        // Charge again for the copy in the body, because the reader accounted only for the string
+        // itself.
         self.reader.charge(bytes.len())?;
         self.body.reserve_exact(bytes.len());
         self.body.extend_from_slice(&bytes);
@@ -118,7 +120,7 @@ pub(crate) const fn id(name: &str, version: u16) -> u64 {
     id << VERSION_BITS | version as u64
 }
 
-/// The name of a type, such as `ReJSON-RL`.
+/// Extracts the type name, such as `ReJSON-RL`, from a module type ID.
 pub(super) fn name(id: u64) -> String {
     let letter = |place| LETTERS[(id >> (VERSION_BITS + 6 * place)) as usize & 63];
     (0..NAME_LENGTH).rev().map(|place| char::from(letter(place))).collect()
@@ -128,12 +130,13 @@ pub(super) fn version(id: u64) -> u16 {
     (id % (1 << VERSION_BITS)) as u16
 }
 
-/// The type with the name in this id, if the table has it.
+/// Returns the supported module type named by `id`, ignoring its version.
 pub(super) fn known(id: u64) -> Option<ModuleType> {
     ModuleType::all().find(|it| (it.functions().rdb_id ^ id) >> VERSION_BITS == 0)
 }
 
-/// Reads what follows the id. `None` if it is malformed, or the type or its version is unknown.
+/// Reads the module value that follows its type ID. Returns `None` if it is malformed or its type
+/// or version is unknown.
 pub(super) fn read(id: u64, reader: &mut Reader<'_>) -> Option<ModuleValue> {
     let module_type = known(id)?;
     let mut fields = ModuleReader::new(id, reader);
@@ -154,12 +157,13 @@ pub(super) fn read_spooled(id: u64, reader: &mut Reader<'_>) -> Option<(Vec<u8>,
     is_valid.then_some((state, fields.body, body_length))
 }
 
-/// The fields of a value with a [valid](Header::is_valid) header.
+/// Returns the RDB fields of a module value, whose header must be [valid](Header::is_valid).
 pub(crate) fn fields(header: Header<'_>) -> Vec<ModuleField> {
     (header.module_type.functions().write_rdb)(header.state).expect("the state is valid")
 }
 
-/// Writes a value with a valid header. `append` adds bytes of the body to `out`, which it may also drain.
+/// Writes a module value, whose header must be valid. `append` adds a range of the body to `out`
+/// and may also drain that buffer.
 pub(super) fn write<E>(
     header: Header<'_>,
     out: &mut Vec<u8>,

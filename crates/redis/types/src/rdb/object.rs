@@ -5,7 +5,7 @@ use crate::stream::Producers;
 pub use crate::stream::StreamEntries;
 use crate::types::ValueType;
 
-/// A value, as `DUMP`, `RESTORE` and exports exchange it.
+/// A decoded value in the storage-independent form used by `DUMP`, `RESTORE` and exports.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Object {
     String(Vec<u8>),
@@ -31,19 +31,20 @@ impl Object {
         }
     }
 
-    /// Whether it is a stream with idempotent producers, which releases before Redis 8.6 cannot keep.
+    /// Returns whether this is a stream with idempotent producers, which releases before Redis 8.6
+    /// cannot store.
     pub fn has_producers(&self) -> bool {
         matches!(self, Object::Stream(stream) if stream.has_producers())
     }
 
-    /// Removes the messages of idempotent producers that have expired at this time of day.
+    /// Removes the idempotent producer messages that have expired by the wall-clock time `now`.
     pub fn remove_expired_messages(&mut self, now: u64) {
         if let Object::Stream(Stream { producers: Some(producers), .. }) = self {
             producers.remove_expired(now);
         }
     }
 
-    /// Converts the deadlines of the fields of a hash to another clock.
+    /// Applies `convert` to each hash field deadline, to translate it to another clock.
     pub fn convert_field_deadlines(&mut self, convert: impl Fn(u64) -> u64) {
         if let Object::Hash(fields) = self {
             fields.iter_mut().for_each(|field| field.expires_at = field.expires_at.map(&convert));
@@ -56,11 +57,11 @@ impl Object {
 pub struct Field {
     pub name: Vec<u8>,
     pub value: Vec<u8>,
-    /// In milliseconds since 1970.
+    /// The field's expiration time in Unix milliseconds, if it has one.
     pub expires_at: Option<u64>,
 }
 
-/// The id of an entry of a stream: milliseconds, and a number within them.
+/// A stream entry ID: a millisecond timestamp and a sequence number within that millisecond.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EntryId {
     pub millis: u64,
@@ -87,7 +88,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// See [`Object::has_producers`].
+    /// Returns whether the stream has idempotent producers. See [`Object::has_producers`].
     pub fn has_producers(&self) -> bool {
         self.producers.as_ref().is_some_and(|producers| producers.is_used())
     }
@@ -96,7 +97,7 @@ impl Stream {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamEntry {
     pub id: EntryId,
-    /// Names and values, in order. Names may repeat.
+    /// The entry's field names and values, in order. Names may repeat.
     pub fields: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
@@ -108,25 +109,25 @@ pub struct Group {
     /// Number of entries that the group has read, if it is known.
     pub entries_read: Option<u64>,
     pub consumers: Vec<Consumer>,
-    /// Delivered entries without an acknowledgement, sorted by id.
+    /// Entries that have been delivered but not acknowledged, sorted by ID.
     pub pending: Vec<Pending>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Consumer {
     pub name: Vec<u8>,
-    /// The last attempt to read, in milliseconds since 1970.
+    /// The time of the consumer's last read attempt, in Unix milliseconds.
     pub seen_at: u64,
-    /// The last read that returned entries, in milliseconds since 1970.
+    /// The time of the consumer's last read that returned entries, in Unix milliseconds.
     pub active_at: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pending {
     pub id: EntryId,
-    /// Position of the consumer in the group's list.
+    /// The index of the owning consumer in the group's consumer list.
     pub consumer: usize,
-    /// In milliseconds since 1970.
+    /// The time of the entry's last delivery, in Unix milliseconds.
     pub delivered_at: u64,
     pub deliveries: u64,
 }

@@ -1,4 +1,4 @@
-//! Reads a value of any type, as Redis 2.6 to 8 write it.
+//! Decodes RDB values of every type written by Redis 2.6 through 8.
 
 use super::object::{Field, Object};
 use super::stream::{self, Layout};
@@ -13,7 +13,7 @@ pub(super) mod kind {
     pub const STRING: u8 = 0;
     pub const LIST: u8 = 1;
     pub const SET: u8 = 2;
-    /// The scores are text.
+    /// A sorted set whose scores are stored as text.
     pub const SORTED_SET_OF_TEXT: u8 = 3;
     pub const HASH: u8 = 4;
     pub const SORTED_SET: u8 = 5;
@@ -24,7 +24,8 @@ pub(super) mod kind {
     pub const SORTED_SET_ZIPLIST: u8 = 12;
     pub const HASH_ZIPLIST: u8 = 13;
     pub const LIST_OF_ZIPLISTS: u8 = 14;
-    /// The streams of Redis 5, 7.0 and 7.2.
+    /// The original stream encoding of Redis 5. `STREAM_2` and `STREAM_3` are those of Redis 7.0
+    /// and 7.2.
     pub const STREAM_1: u8 = 15;
     pub const HASH_LISTPACK: u8 = 16;
     pub const SORTED_SET_LISTPACK: u8 = 17;
@@ -32,15 +33,16 @@ pub(super) mod kind {
     pub const STREAM_2: u8 = 19;
     pub const SET_LISTPACK: u8 = 20;
     pub const STREAM_3: u8 = 21;
-    /// Hashes whose fields expire: those of release candidates, then those of Redis 7.4.
+    /// A hash with expiring fields, in the encoding used by the release candidates of Redis 7.4.
     pub const EXPIRING_HASH_OLD: u8 = 22;
     pub const EXPIRING_HASH_LISTPACK_OLD: u8 = 23;
     pub const EXPIRING_HASH: u8 = 24;
     pub const EXPIRING_HASH_LISTPACK: u8 = 25;
-    /// The streams of Redis 8.6 and 8.8.
+    /// The stream encoding of Redis 8.6. `STREAM_5` is that of Redis 8.8.
     pub const STREAM_4: u8 = 26;
     pub const STREAM_5: u8 = 27;
-    /// Hashes whose fields expire, of Valkey 9. There, they have the number 22.
+    /// An internal code for Valkey 9's hash with expiring fields, which is type 22 in Valkey's own
+    /// files.
     pub const HASH_OF_VALKEY: u8 = 128;
 }
 
@@ -48,19 +50,20 @@ pub(super) mod kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Dialect {
     Redis,
-    /// Since Valkey 9. Earlier releases write what Redis 7.2 does.
+    /// Valkey 9 or later. Earlier Valkey releases use the Redis 7.2 format.
     Valkey,
 }
 
 impl Dialect {
-    /// The first version that only Valkey writes.
+    /// The first Valkey-specific RDB version.
     pub(super) const VALKEY_9: u16 = 80;
 
     pub(super) fn of_version(version: u16) -> Dialect {
         if version < Dialect::VALKEY_9 { Dialect::Redis } else { Dialect::Valkey }
     }
 
-    /// The type with this number. `None` if the dialect has none.
+    /// Maps a type byte in this dialect to the internal type code, or returns `None` if the dialect
+    /// does not use it.
     pub(super) fn kind(self, number: u8) -> Option<u8> {
         match (self, number) {
             (Dialect::Redis, kind::HASH_OF_VALKEY) => None,
@@ -71,12 +74,12 @@ impl Dialect {
     }
 }
 
-/// Parts of a list of listpacks.
+/// Marks a quicklist node that holds a single plain item rather than a listpack.
 const PLAIN: u64 = 1;
 const PACKED: u64 = 2;
 
-/// Reads a value, which the caller must [validate](crate::validity). `None` if it is malformed, or
-/// the type is unknown.
+/// Decodes a value of RDB type `number`, which the caller must then [validate](crate::validity).
+/// Returns `None` if it is malformed or the type is unknown.
 pub(super) fn object(number: u8, reader: &mut Reader<'_>) -> Option<Object> {
     Some(match number {
         kind::STRING => Object::String(reader.string()?.into_owned()),
@@ -106,13 +109,13 @@ pub(super) fn object(number: u8, reader: &mut Reader<'_>) -> Option<Object> {
             let first = reader.u64()?;
             hash(reader, |reader| match reader.length()? {
                 0 => Some(None),
-                // The distance from the first deadline, plus one.
+                // A deadline is stored as its offset from the earliest deadline, plus one.
                 distance => Some(Some(first.checked_add(distance - 1)?)),
             })?
         }
         kind::EXPIRING_HASH_LISTPACK_OLD => expiring_hash(reader)?,
         kind::EXPIRING_HASH_LISTPACK => {
-            // The first deadline, which the fields have, too.
+            // Skip the earliest deadline, which is redundant because each field stores its own.
             reader.u64()?;
             expiring_hash(reader)?
         }
@@ -122,7 +125,7 @@ pub(super) fn object(number: u8, reader: &mut Reader<'_>) -> Option<Object> {
     })
 }
 
-/// A deadline in milliseconds, where 0 is none.
+/// Interprets a stored deadline in milliseconds, where 0 means no expiration.
 fn deadline(millis: u64) -> Option<u64> {
     (millis != 0).then_some(millis)
 }
@@ -131,9 +134,11 @@ fn strings(reader: &mut Reader<'_>) -> Option<Vec<Vec<u8>>> {
     (0..reader.count()?).map(|_| Some(reader.string()?.into_owned())).collect()
 }
 
-/// Takes the next item of a packed string. `None` if there is no memory for it.
+/// A callback that receives each item of a packed string. It returns `None` if there is not enough
+/// memory for the item.
 pub(super) type Take<'t> = dyn FnMut(Item<'_>) -> Option<()> + 't;
-/// Calls the function with each item of a packed string. `None` if that is malformed.
+/// A decoder that passes each item of a packed string to a callback. It returns `None` if the
+/// string is malformed.
 type Unpack = fn(&[u8], &mut Take<'_>) -> Option<()>;
 
 /// Reads a string with packed items.
@@ -182,7 +187,8 @@ fn sorted_set(
     Some(Object::SortedSet(members))
 }
 
-/// A score as text, after its length. Three lengths stand for special values.
+/// Reads a score stored as length-prefixed text. Three reserved lengths stand for NaN and the
+/// infinities.
 fn score_of_text(reader: &mut Reader<'_>) -> Option<f64> {
     match reader.byte()? {
         255 => Some(f64::NEG_INFINITY),
@@ -196,7 +202,7 @@ fn parse_score(text: &[u8]) -> Option<f64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// Members and scores that alternate.
+/// Builds a sorted set from alternating members and scores.
 fn packed_sorted_set(elements: Vec<Vec<u8>>) -> Option<Object> {
     let members = pairs(elements)?.into_iter();
     let members = members.map(|(name, score)| Some((name, parse_score(&score)?)));
@@ -217,7 +223,8 @@ fn hash(
     Some(Object::Hash(fields))
 }
 
-/// Names, values and deadlines. The deadline -1 means that the field does not expire.
+/// Reads a Valkey hash of name, value and deadline triples. A deadline of -1 means that the field
+/// does not expire.
 fn hash_of_valkey(reader: &mut Reader<'_>) -> Option<Object> {
     let mut fields = Vec::new();
     for _ in 0..reader.count()? {
@@ -229,14 +236,14 @@ fn hash_of_valkey(reader: &mut Reader<'_>) -> Option<Object> {
     Some(Object::Hash(fields))
 }
 
-/// Names and values that alternate.
+/// Builds a hash from alternating field names and values.
 fn packed_hash(elements: Vec<Vec<u8>>) -> Option<Object> {
     let fields = pairs(elements)?.into_iter();
     let fields = fields.map(|(name, value)| Field { name, value, expires_at: None });
     Some(Object::Hash(fields.collect()))
 }
 
-/// A listpack of names, values and deadlines.
+/// Reads a hash stored as a listpack of name, value and deadline triples.
 fn expiring_hash(reader: &mut Reader<'_>) -> Option<Object> {
     let elements = packed(reader, listpack::items)?;
     let mut elements = elements.into_iter();

@@ -1,4 +1,4 @@
-//! Streams of the RDB format.
+//! Reads and writes the RDB encoding of streams.
 //!
 //! ```text
 //!  count │ nodes: id, listpack │ length │ last id │ first id, highest deleted id, entries added │ groups
@@ -21,23 +21,23 @@ use super::read::kind;
 use super::string::{Reader, write_length, write_string};
 use crate::stream::{Message, Producers, Retention, StreamId};
 
-/// The release that wrote the stream.
+/// The version of the RDB stream encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Layout {
-    /// Redis 5.
+    /// The original stream encoding, introduced in Redis 5.
     First,
-    /// Redis 7.0.
+    /// The Redis 7.0 encoding, which adds counters for added and read entries.
     Second,
-    /// Redis 7.2.
+    /// The Redis 7.2 encoding, which adds each consumer's last active time.
     Third,
-    /// Redis 8.6.
+    /// The Redis 8.6 encoding, which adds idempotent producers.
     Fourth,
-    /// Redis 8.8.
+    /// The Redis 8.8 encoding, which adds released pending entries.
     Fifth,
 }
 
 impl Layout {
-    /// `None` if the type is no stream.
+    /// Returns the layout for an RDB type number, or `None` if it is not a stream type.
     pub fn of(number: u8) -> Option<Layout> {
         Some(match number {
             kind::STREAM_1 => Layout::First,
@@ -50,7 +50,7 @@ impl Layout {
     }
 }
 
-/// A list of ids of pending entries.
+/// Whether a list of pending entry IDs belongs to a consumer or holds released entries.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum List {
     Own,
@@ -73,7 +73,8 @@ pub(super) fn read_nodes(reader: &mut Reader<'_>) -> Option<StreamEntries> {
     Some(entries)
 }
 
-/// Reads what follows the nodes. `entries` are at least the first ones. Also returns the number of all.
+/// Reads the stream metadata that follows the nodes. Returns the stream and its declared entry
+/// count. `entries` must contain at least the stream's first entries.
 pub(super) fn read_state(
     reader: &mut Reader<'_>,
     layout: Layout,
@@ -83,7 +84,7 @@ pub(super) fn read_state(
     let last_id = read_id(reader)?;
     let mut stream = Stream { entries, last_id, entries_added: length, ..Stream::default() };
     if layout >= Layout::Second {
-        // The first id is that of the first entry.
+        // Discard the stored first ID, which can be derived from the first entry.
         read_id(reader)?;
         stream.max_deleted_id = read_id(reader)?;
         stream.entries_added = reader.length()?;
@@ -104,7 +105,7 @@ fn read_producers(reader: &mut Reader<'_>) -> Option<Producers> {
     for _ in 0..reader.count()? {
         let producer = reader.string()?.into_owned();
         for _ in 0..reader.count()? {
-            // Each message repeats the name of its producer.
+            // Charge for the producer name each time, because every message holds a copy of it.
             reader.charge(producer.len() + size_of::<(Message, StreamId)>())?;
             let message =
                 Message { producer: producer.clone(), name: reader.string()?.into_owned() };
@@ -119,7 +120,7 @@ fn read_producers(reader: &mut Reader<'_>) -> Option<Producers> {
 fn write_producers(producers: &Producers, out: &mut Vec<u8>) {
     write_length(out, producers.retention.seconds);
     write_length(out, producers.retention.max_size);
-    // Redis evicts the messages of a producer in this order.
+    // Sort each producer's messages by ID, because Redis evicts them in the order written.
     let mut all: Vec<_> =
         producers.ids.iter().map(|(it, id)| (&it.producer, id, &it.name)).collect();
     all.sort_unstable();
@@ -137,7 +138,7 @@ fn write_producers(producers: &Producers, out: &mut Vec<u8>) {
     write_length(out, producers.duplicates);
 }
 
-/// An id of 16 bytes, big-endian.
+/// Decodes a 16-byte big-endian stream ID.
 fn node_id(bytes: &[u8]) -> Option<EntryId> {
     let (millis, number) = bytes.split_first_chunk()?;
     let number = u64::from_be_bytes(number.try_into().ok()?);
@@ -170,7 +171,7 @@ fn group(reader: &mut Reader<'_>, stream: &Stream, layout: Layout) -> Option<Gro
         for number in 0..count {
             let id = node_id(reader.take(16)?)?;
             let place = pending.binary_search_by_key(&id, |entry| entry.0).ok()?;
-            // No entry belongs to two consumers.
+            // Reject an entry that is assigned to two consumers.
             if pending[place].3.replace(consumer).is_some() {
                 return None;
             }
@@ -193,8 +194,8 @@ fn group(reader: &mut Reader<'_>, stream: &Stream, layout: Layout) -> Option<Gro
         consumers.push(Consumer { name, seen_at, active_at });
         assign(reader, number, List::Own)?;
     }
-    // Entries that `XNACK` has released get a consumer with an empty name, and the number of their release as
-    // the time of delivery: see `stream::released`.
+    // Entries released by `XNACK` are assigned to a consumer with an empty name, and their release
+    // order is stored as the delivery time. See `stream::released`.
     if layout == Layout::Fifth {
         let place = consumers.iter().position(|consumer| consumer.name.is_empty());
         if assign(reader, place.unwrap_or(consumers.len()), List::Released)? > 0 && place.is_none()
@@ -203,15 +204,15 @@ fn group(reader: &mut Reader<'_>, stream: &Stream, layout: Layout) -> Option<Gro
         }
     }
     let pending = pending.into_iter().map(|(id, delivered_at, deliveries, consumer)| {
-        // Each pending entry belongs to a consumer.
+        // Reject a pending entry that no consumer owns.
         Some(Pending { id, consumer: consumer?, delivered_at, deliveries })
     });
     let pending = pending.collect::<Option<_>>()?;
     Some(Group { name, last_id, entries_read, consumers, pending })
 }
 
-/// Number of entries of an old stream up to `id`, if it is certain. Redis estimates it in the same
-/// way.
+/// Returns the number of entries up to `id` if it can be inferred, for old streams that do not
+/// store this count. Redis estimates it the same way.
 fn entries_up_to(stream: &Stream, id: EntryId) -> Option<u64> {
     let Some(first) = stream.entries.first_id() else { return Some(0) };
     if id == stream.last_id {
@@ -223,7 +224,7 @@ fn entries_up_to(stream: &Stream, id: EntryId) -> Option<u64> {
     }
 }
 
-/// Writes the nodes, without their count.
+/// Writes a stream's entry nodes, without the node count that precedes them.
 pub(super) fn write_nodes(entries: &StreamEntries, out: &mut Vec<u8>) {
     for (id, packed) in entries.nodes() {
         write_string(out, &id_bytes(id));
@@ -232,7 +233,8 @@ pub(super) fn write_nodes(entries: &StreamEntries, out: &mut Vec<u8>) {
     }
 }
 
-/// Writes what follows the nodes, in one of the first four layouts.
+/// Writes the stream metadata that follows the nodes. `layout` must be that of Redis 8.6 or
+/// earlier.
 pub(super) fn write_state(
     stream: &Stream,
     (length, first_id): (u64, Option<EntryId>),

@@ -1,4 +1,4 @@
-//! Lengths and strings of the RDB format.
+//! The RDB encodings of lengths and strings.
 //!
 //! ```text
 //!  first byte of a length, which is big-endian
@@ -9,7 +9,7 @@
 //!                                               follows, length unpacked, LZF
 //! ```
 //!
-//! Integers are little-endian. They, and compressed data, take the place of a string.
+//! A string may be stored as raw bytes, as a little-endian integer, or LZF-compressed.
 
 use std::borrow::Cow;
 
@@ -24,22 +24,23 @@ const INTEGER_16: u8 = 0b1100_0001;
 const INTEGER_32: u8 = 0b1100_0010;
 pub(super) const COMPRESSED: u8 = 0b1100_0011;
 
-/// Longest text of an integer of 32 bits, in bytes. Longer values are not tried as integers.
+/// Maximum length of a 32-bit integer in decimal. Longer strings are not considered for integer
+/// encoding.
 const LONGEST_INTEGER: usize = 11;
 
-/// The meaning of the first byte of a string.
+/// The encoding of an RDB string, as indicated by its first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Opening {
-    /// The first byte of a length. This number of bytes follows.
+    /// A raw string whose length prefix continues for this many more bytes.
     Length(usize),
     /// An integer with this number of bytes follows.
     Integer(usize),
-    /// Two lengths and compressed bytes follow.
+    /// An LZF string: the compressed and original lengths follow, and then the compressed data.
     Compressed,
 }
 
 impl Opening {
-    /// `None` if no string begins with this byte.
+    /// Classifies the first byte of a string. Returns `None` if it is not a valid encoding.
     pub(super) fn of(first: u8) -> Option<Opening> {
         Some(match first {
             ..LENGTH_14 => Opening::Length(0),
@@ -55,30 +56,31 @@ impl Opening {
     }
 }
 
-/// Memory that a string or an element takes besides its bytes, rounded up.
+/// Memory overhead charged for each decoded string or element, in bytes (rounded up).
 const OVERHEAD: usize = 64;
-/// Memory that a reader takes at once, in bytes.
+/// The minimum amount of memory that a reader reserves at a time, in bytes.
 const PORTION: usize = 1 << 20;
 
-/// Called before a reader allocates so many bytes. Returns `false` if there is no memory for them.
+/// A callback that reserves the given number of bytes before a reader allocates them. It returns
+/// `false` if the memory is unavailable.
 pub type TakeMemory<'t> = dyn FnMut(usize) -> bool + 't;
 
 /// Reads a payload. Each method returns `None` if the bytes are malformed.
 pub(super) struct Reader<'a> {
     rest: &'a [u8],
-    /// Where memory is taken from. `None` if there is no limit.
+    /// The callback that reserves memory, or `None` if memory is unlimited.
     take_memory: Option<&'a mut TakeMemory<'a>>,
-    /// Memory that was taken and not used yet, in bytes.
+    /// Bytes of memory that have been reserved but not used yet.
     memory: usize,
-    /// Whether there was not enough memory.
+    /// Whether a memory reservation has been denied.
     lacks_memory: bool,
-    /// Maximum total length of the next strings, in bytes.
+    /// The remaining allowance for the total length of decoded strings, in bytes.
     left: usize,
     is_too_long: bool,
 }
 
 impl<'a> Reader<'a> {
-    /// All strings together may have `longest` bytes.
+    /// Creates a reader whose decoded strings may total at most `longest` bytes.
     pub(super) fn new(bytes: &'a [u8], longest: usize) -> Reader<'a> {
         let memory = usize::MAX;
         Reader {
@@ -91,8 +93,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// As [`new`](Reader::new). Repetitions are compressed well, so a short payload can need much
-    /// memory.
+    /// Like [`new`](Reader::new), but reserves memory through `take_memory`, because a short,
+    /// highly compressed payload can expand enormously.
     pub(super) fn charged(
         bytes: &'a [u8],
         longest: usize,
@@ -102,7 +104,8 @@ impl<'a> Reader<'a> {
         Reader { take_memory, memory: 0, ..Reader::new(bytes, longest) }
     }
 
-    /// Called before memory for an element of this length is allocated. `None` if there is none.
+    /// Reserves memory for an element of `length` bytes before it is allocated. Returns `None` if
+    /// the memory is unavailable.
     pub(super) fn charge(&mut self, length: usize) -> Option<()> {
         let needed = length.saturating_add(OVERHEAD);
         if needed > self.memory
@@ -119,12 +122,12 @@ impl<'a> Reader<'a> {
         Some(())
     }
 
-    /// Whether the payload was not read because there was not enough memory.
+    /// Returns whether decoding failed for lack of memory.
     pub(super) fn lacks_memory(&self) -> bool {
         self.lacks_memory
     }
 
-    /// Whether the payload was not read because its strings exceed the limit.
+    /// Returns whether decoding failed because the strings exceeded the length limit.
     pub(super) fn is_too_long(&self) -> bool {
         self.is_too_long
     }
@@ -149,7 +152,7 @@ impl<'a> Reader<'a> {
         self.array::<1>().map(|[byte]| byte)
     }
 
-    /// A moment or another number of 64 bits, little-endian.
+    /// Reads a little-endian 64-bit integer, such as a timestamp.
     pub(super) fn u64(&mut self) -> Option<u64> {
         self.array().map(u64::from_le_bytes)
     }
@@ -166,7 +169,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The length of something that takes at least one byte for each unit.
+    /// Reads an element count, rejecting it if fewer bytes remain than there are elements.
     pub(super) fn count(&mut self) -> Option<usize> {
         let count = usize::try_from(self.length()?).ok()?;
         (count <= self.rest.len()).then_some(count)
@@ -203,7 +206,7 @@ impl<'a> Reader<'a> {
         Some(value)
     }
 
-    /// The bytes of an integer, which follow its type.
+    /// Skips the encoding byte of an integer-encoded string and reads its `N` data bytes.
     fn integer<const N: usize>(&mut self) -> Option<[u8; N]> {
         self.byte()?;
         self.array()

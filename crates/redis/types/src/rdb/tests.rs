@@ -1,4 +1,4 @@
-//! Tests of strings: payloads that Redis 7.0.15 made, and invalid bytes.
+//! Tests the RDB string encoding against payloads from Redis 7.0.15 and against invalid input.
 
 use proptest::prelude::*;
 
@@ -14,12 +14,12 @@ fn from_hex(text: &str) -> Vec<u8> {
     digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect()
 }
 
-/// Puts a version and the right checksum behind `body`.
+/// Appends `version` and a valid checksum to `body`.
 fn sealed(body: &[u8], version: u16) -> Vec<u8> {
     seal(body.to_vec(), version)
 }
 
-/// Reads a string.
+/// Decodes a payload that is expected to contain a string.
 fn decode_string(payload: &[u8], longest: usize) -> Result<Vec<u8>, DumpError> {
     match decode(payload, longest)? {
         Object::String(value) => Ok(value),
@@ -29,7 +29,7 @@ fn decode_string(payload: &[u8], longest: usize) -> Result<Vec<u8>, DumpError> {
 
 const FOX: &str = "the quick brown fox jumps over the lazy dog. ";
 
-/// Values, and what `DUMP` of Redis 7.0.15 answered for them.
+/// Returns sample values paired with their `DUMP` payloads from Redis 7.0.15.
 fn dumped() -> Vec<(Vec<u8>, &'static str)> {
     let text = |text: &str| text.as_bytes().to_vec();
     vec![
@@ -122,7 +122,7 @@ fn versions_and_checksums() {
 #[test]
 fn bodies() {
     let read = |body: &[u8]| decode_string(&sealed(body, 11), LONGEST);
-    // As Redis takes them: longer lengths than needed, bytes behind, nothing packed.
+    // Like Redis, accept overlong length encodings, trailing bytes and empty compressed data.
     assert_eq!(read(b"\0\x01abc"), Ok(b"a".to_vec()));
     assert_eq!(read(b"\0\x80\0\0\0\x01a"), Ok(b"a".to_vec()));
     assert_eq!(read(b"\0\x81\0\0\0\0\0\0\0\x01a"), Ok(b"a".to_vec()));

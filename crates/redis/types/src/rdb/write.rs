@@ -1,4 +1,4 @@
-//! Writes a value of any type, at once or in pieces.
+//! Encodes values of every type in the RDB format, either whole or in pieces.
 
 use std::convert::Infallible;
 
@@ -10,7 +10,8 @@ use super::{decode, module, seal, stream};
 use crate::hash::LATEST_DEADLINE;
 use crate::types::ValueType;
 
-/// The versions of the first releases with a type: Redis 2.6, 4.0, 5.0, 7.0, 7.2, 7.4 and 8.6.
+/// The RDB version of Redis 2.6. A payload carries the first version that supports its value's
+/// type.
 const VERSION_2_6: u16 = 6;
 const VERSION_4_0: u16 = 8;
 const VERSION_5_0: u16 = 9;
@@ -19,16 +20,16 @@ const VERSION_7_2: u16 = 11;
 const VERSION_7_4: u16 = 12;
 const VERSION_8_6: u16 = 13;
 
-/// The oldest release that reads what is written. Redis and Valkey do not read each other's deadlines
-/// of fields.
+/// The RDB format to write, named after the oldest release that can read it. Redis and Valkey
+/// encode hash field deadlines incompatibly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// Without functions, deadlines of fields, and some counters of streams.
+    /// The Redis 6 format, which omits functions, hash field deadlines and some stream counters.
     Redis6,
-    /// Without deadlines of fields. Valkey reads it, too.
+    /// The Redis 7.0 format, which omits hash field deadlines and is also readable by Valkey.
     Redis7,
     Redis7_4,
-    /// The only one with idempotent producers of streams.
+    /// The Redis 8.6 format, which is the only one that preserves idempotent stream producers.
     Redis8_6,
     Valkey9,
 }
@@ -38,7 +39,7 @@ impl Format {
         matches!(self, Format::Redis7_4 | Format::Redis8_6 | Format::Valkey9)
     }
 
-    /// The first bytes of a file.
+    /// Returns the magic string and version that start an RDB file in this format.
     pub fn header(self) -> &'static [u8] {
         match self {
             Format::Redis6 => b"REDIS0009",
@@ -50,7 +51,7 @@ impl Format {
     }
 }
 
-/// Serialises a string.
+/// Serializes a string as a `DUMP` payload.
 pub fn encode_string(value: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(value.len() + 20);
     out.push(kind::STRING);
@@ -58,17 +59,18 @@ pub fn encode_string(value: &[u8]) -> Vec<u8> {
     seal(out, VERSION_2_6)
 }
 
-/// Serialises a value as the oldest Redis that can represent it.
+/// Serializes a value as a `DUMP` payload, using the oldest encoding that can represent it.
 pub fn encode(object: &Object) -> Vec<u8> {
     encode_for(object, Format::Redis8_6)
 }
 
-/// As [`encode`], but deadlines of fields have the form of Valkey 9. Valkey refuses what it cannot keep.
+/// Like [`encode`], but encodes hash field deadlines for Valkey 9. A stream with idempotent
+/// producers keeps its Redis encoding, so Valkey rejects it instead of losing data.
 pub fn encode_for_valkey(object: &Object) -> Vec<u8> {
     if object.has_producers() { encode(object) } else { encode_for(object, Format::Valkey9) }
 }
 
-/// Serialises a value, without what the format cannot represent.
+/// Serializes a value in `format`, dropping anything that the format cannot represent.
 pub fn encode_for(object: &Object, format: Format) -> Vec<u8> {
     let outline = Outline::of(object, format);
     let (kind, version) = outline.kind();
@@ -77,7 +79,8 @@ pub fn encode_for(object: &Object, format: Format) -> Vec<u8> {
     seal(out, version)
 }
 
-/// As [`encode`], but a stream has the form of Redis 7.2, which keeps when each consumer was last active.
+/// Like [`encode`], but uses at least the Redis 7.2 stream encoding, which preserves each
+/// consumer's last active time.
 pub fn encode_exactly(object: &Object) -> Vec<u8> {
     let stream = match object {
         Object::Stream(stream) if !stream.has_producers() => stream,
@@ -96,22 +99,24 @@ pub fn encode_exactly(object: &Object) -> Vec<u8> {
     seal(out, VERSION_7_2)
 }
 
-/// The payload of a stream in the form of Redis 5 and 6, from what [`encode`] returns. `None` for other types.
+/// Converts a stream payload produced by [`encode`] to the encoding of Redis 5 and 6. Returns
+/// `None` for other types.
 pub fn stream_for_redis_6(payload: &[u8]) -> Option<Vec<u8>> {
     payload.first().filter(|kind| **kind == kind::STREAM_2)?;
     Some(encode_for(&decode(payload, usize::MAX).ok()?, Format::Redis6))
 }
 
-/// What the format needs to know of a value before its elements.
+/// The counts and other properties of a value that must be known before its elements can be
+/// written.
 pub(super) struct Outline {
     format: Format,
     value_type: ValueType,
-    /// Number of elements; of bytes of a string; of nodes of a stream.
+    /// The number of elements in a collection, bytes in a string, or nodes in a stream.
     count: u64,
-    /// Number of fields with a deadline, and the first of these deadlines.
+    /// Number of hash fields that have a deadline.
     pub field_deadlines: u64,
     first_deadline: Option<u64>,
-    /// Number of entries of a stream, and the first id.
+    /// Number of entries, if the value is a stream.
     entries: u64,
     first_id: Option<EntryId>,
     pub has_producers: bool,
@@ -143,7 +148,7 @@ impl Outline {
         outline
     }
 
-    /// Counts the next piece of the value.
+    /// Adds the next piece of the value to the totals.
     pub fn add(&mut self, piece: &Object) {
         self.count += match piece {
             Object::String(bytes) => bytes.len(),
@@ -165,7 +170,7 @@ impl Outline {
         } as u64;
     }
 
-    /// The number of the type, and the first version that has it.
+    /// Returns the value's RDB type number and the first RDB version that supports it.
     pub fn kind(&self) -> (u8, u16) {
         match (self.value_type, self.format, self.first_deadline) {
             (ValueType::String, ..) => (kind::STRING, VERSION_2_6),
@@ -175,7 +180,7 @@ impl Outline {
             (ValueType::Hash, Format::Redis7_4 | Format::Redis8_6, Some(_)) => {
                 (kind::EXPIRING_HASH, VERSION_7_4)
             }
-            // Valkey has its own meaning for this number.
+            // Valkey uses this type number for its own encoding of expiring hashes.
             (ValueType::Hash, Format::Valkey9, Some(_)) => {
                 (kind::EXPIRING_HASH_OLD, Dialect::VALKEY_9)
             }
@@ -189,7 +194,7 @@ impl Outline {
         }
     }
 
-    /// Writes a value that has one piece.
+    /// Writes a value that is entirely in memory.
     pub fn write_whole(&self, object: &Object, out: &mut Vec<u8>) {
         match object {
             Object::String(bytes) => return write_string(out, bytes),
@@ -227,7 +232,8 @@ impl Outline {
             Object::Stream(stream) => stream::write_nodes(&stream.entries, out),
             Object::Module(value) => {
                 let Ok(()) = module::write(value.header(), out, |range, out| {
-                    // With room for what follows, so that the buffer does not double.
+                    // Reserve slack for the trailing fields, so that they do not cause the buffer
+                    // to double.
                     out.reserve_exact(range.len() + 128);
                     out.extend_from_slice(&value.body()[range]);
                     Ok::<(), Infallible>(())
@@ -236,7 +242,7 @@ impl Outline {
         }
     }
 
-    /// Writes what follows the entries of a stream.
+    /// Writes the counters, groups and producers that follow a stream's entries.
     pub fn write_stream_state(&self, state: &Stream, out: &mut Vec<u8>) {
         let layout = match self.kind().0 {
             kind::STREAM_1 => Layout::First,

@@ -15,10 +15,11 @@ use crate::listpack::{Item, signed};
 
 const HEADER_LENGTH: usize = 10;
 const END: u8 = 0xff;
-/// A length of 32 bits follows.
+/// The marker byte that introduces a 32-bit length.
 const LONG: u8 = 0xfe;
 
-/// Calls `take` with the elements of a ziplist. `None` if it is malformed, or `take` returns `None`.
+/// Calls `take` for each element of a ziplist. Returns `None` if the ziplist is malformed or `take`
+/// returns `None`.
 pub(super) fn elements(bytes: &[u8], take: &mut Take<'_>) -> Option<()> {
     let (header, mut rest) = bytes.split_at_checked(HEADER_LENGTH)?;
     if header[..4] != u32::try_from(bytes.len()).ok()?.to_le_bytes() {
@@ -48,7 +49,7 @@ pub(super) fn elements(bytes: &[u8], take: &mut Take<'_>) -> Option<()> {
     (rest.len() == 1 && is_counted && has_last).then_some(())
 }
 
-/// The element, and its length.
+/// Decodes one ziplist element and returns it with its encoded length.
 fn element(bytes: &[u8]) -> Option<(Item<'_>, usize)> {
     let number = |length: usize| {
         let number = signed(bytes.get(1..1 + length)?);
@@ -76,8 +77,8 @@ fn element(bytes: &[u8]) -> Option<(Item<'_>, usize)> {
     }
 }
 
-/// Calls `take` with the integers of an intset. `None` if they do not ascend, as for
-/// [`elements`].
+/// Calls `take` for each integer of an intset. Fails in the same way as [`elements`], and also if
+/// the integers are not strictly ascending.
 pub(super) fn integers(bytes: &[u8], take: &mut Take<'_>) -> Option<()> {
     let (width, rest) = bytes.split_first_chunk()?;
     let (count, rest) = rest.split_first_chunk()?;
@@ -93,7 +94,8 @@ pub(super) fn integers(bytes: &[u8], take: &mut Take<'_>) -> Option<()> {
     numbers.map(Item::Integer).try_for_each(take)
 }
 
-/// Calls `take` with the names and values of a zipmap, alternating. `None` as for [`elements`].
+/// Calls `take` alternately with the names and values of a zipmap. Like [`elements`], returns
+/// `None` if the data is malformed or `take` fails.
 pub(super) fn pairs(bytes: &[u8], take: &mut Take<'_>) -> Option<()> {
     let (stated, mut rest) = bytes.split_first()?;
     let mut count = 0_usize;
@@ -112,7 +114,7 @@ pub(super) fn pairs(bytes: &[u8], take: &mut Take<'_>) -> Option<()> {
     (rest.len() == 1 && is_counted).then_some(())
 }
 
-/// A length of a zipmap, and what follows it.
+/// Decodes a zipmap length prefix and returns it with the remaining bytes.
 fn map_length(bytes: &[u8]) -> Option<(usize, &[u8])> {
     match *bytes.first()? {
         LONG => {
@@ -155,7 +157,7 @@ mod tests {
         for cut in 0..packed.len() {
             assert_eq!(all(&packed[..cut], elements), None, "{cut} bytes");
         }
-        // The length, the place of the last element, the count, and the lengths between elements.
+        // Corrupt the total length, the tail offset, the count, and the previous-element lengths.
         for place in [0, 4, 8, 10, 13, packed.len() - 3] {
             let mut changed = packed.clone();
             changed[place] ^= 1;

@@ -1,12 +1,13 @@
-//! Sets of strings. A set of integers only is stored as numbers.
+//! The set type. A small set that contains only integers is stored as delta-encoded numbers, and
+//! any other set as strings.
 //!
 //! ```text
 //!  form 1 byte = 0 │ count │ first number │ difference │ difference …      ascending
 //!  form 1 byte     │ count │ length │ bytes │ length │ bytes …             in the order of insertion
 //! ```
 //!
-//! Commands that read use [`Members`] on the packed bytes. Commands that write, and those that
-//! combine sets, decode a [`Set`].
+//! Read commands use [`Members`] to work directly on the packed bytes. Commands that modify or
+//! combine sets decode a [`Set`].
 
 mod packed;
 #[cfg(test)]
@@ -24,12 +25,14 @@ use super::types::{Collection, Exchange, Named, ValueType};
 use super::validity::{self, Defect};
 use crate::elements::{Compact, CompactEncoding, MAX_LISTPACK_TEXT};
 
-/// Maximum number of members of an intset: `set-max-intset-entries` of Redis.
+/// Maximum number of members in an intset, corresponding to Redis's `set-max-intset-entries`.
 const MAX_INTSET_MEMBERS: usize = Compact::capacity(ValueType::Set, CompactEncoding::Intset);
-/// Maximum number of members of a listpack: `set-max-listpack-entries`.
+/// Maximum number of members in a listpack-encoded set, corresponding to Redis's
+/// `set-max-listpack-entries`.
 const MAX_LISTPACK_MEMBERS: usize = Compact::capacity(ValueType::Set, CompactEncoding::Listpack);
 
-/// How Redis would store a set. It never returns to a smaller encoding. The numbers are in the log.
+/// The encoding that Redis would use for a set, which never reverts to a more compact one. The
+/// discriminants are persisted in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 enum Encoding {
@@ -50,9 +53,9 @@ impl Encoding {
 #[derive(Clone, Debug, Default)]
 pub struct Set {
     encoding: Encoding,
-    /// The members of an intset, ascending.
+    /// The members in ascending order, if the set is an intset.
     integers: Vec<i64>,
-    /// The members of a set of another encoding.
+    /// The members in insertion order, if the set is not an intset.
     strings: Table<()>,
 }
 
@@ -65,7 +68,8 @@ impl Set {
         self.len() == 0
     }
 
-    /// The members: integers in ascending order, others in the order of insertion.
+    /// Iterates over the members, in ascending order for an intset and in insertion order
+    /// otherwise.
     pub fn iter(&self) -> impl Iterator<Item = Member<'_>> {
         let integers = self.integers.iter().map(|number| Member::Integer(Text::of_i64(*number)));
         integers.chain(self.strings.iter().map(|(text, ())| Member::Text(text)))
@@ -79,7 +83,7 @@ impl Set {
         self.strings.find(member).is_some()
     }
 
-    /// Returns whether the member is new.
+    /// Adds a member and returns whether it is new.
     pub fn add(&mut self, member: &[u8]) -> bool {
         if self.encoding == Encoding::Intset {
             if let Some(number) = integer::parse_i64(member) {
@@ -107,7 +111,7 @@ impl Set {
         true
     }
 
-    /// Turns all members into strings.
+    /// Converts an intset to a string encoding.
     fn convert_integers(&mut self) {
         let is_short = self.integers.len() <= MAX_LISTPACK_MEMBERS;
         self.encoding = if is_short { Encoding::Listpack } else { Encoding::Hashtable };
@@ -117,7 +121,7 @@ impl Set {
         }
     }
 
-    /// Returns whether there was such a member.
+    /// Removes a member and returns whether it was present.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         if self.encoding == Encoding::Intset {
             let number = integer::parse_i64(member);
@@ -129,7 +133,8 @@ impl Set {
         true
     }
 
-    /// Removes the members at these positions of [`iter`](Set::iter), which are ascending.
+    /// Removes the members at the given positions in [`iter`](Set::iter) order. `positions` must be
+    /// ascending.
     pub fn remove_at(&mut self, positions: &[usize]) {
         let mut all = 0..self.len();
         let mut is_kept =
@@ -231,7 +236,7 @@ impl Named for Set {
     }
 
     fn replace(&mut self, names: &[&[u8]], new: &Set) {
-        // The members that remain keep their places.
+        // Leave the retained members untouched so that they keep their order.
         let mut kept = new.clone();
         names.iter().filter(|name| !kept.contains(name)).for_each(|name| _ = self.remove(name));
         new.iter().for_each(|member| _ = self.add(member.as_bytes()));

@@ -5,7 +5,8 @@ use crate::integer;
 use crate::packing::{fold_sign, read_bytes, read_length, read_number, unfold_sign, write_number};
 use crate::types::Collection;
 
-/// Maximum number of members that are searched one by one.
+/// Up to this many members are looked up by scanning the packed bytes. For more, the set is decoded
+/// first.
 const FEW: usize = 8;
 
 /// A member of a set.
@@ -24,20 +25,20 @@ impl Member<'_> {
     }
 }
 
-/// The members of a packed set.
+/// An iterator over the members of a packed set.
 #[derive(Clone, Debug)]
 pub struct Members<'a> {
     packed: &'a [u8],
     pub(super) encoding: Encoding,
     pub(super) rest: &'a [u8],
-    /// Number of members that are still to come.
+    /// Number of members that have not been read yet.
     left: usize,
-    /// The last number that was read.
+    /// The previous integer member, to which the next delta is added.
     last: Option<i64>,
 }
 
 impl<'a> Members<'a> {
-    /// Malformed bytes have no members.
+    /// Creates an iterator over a packed set. Malformed input yields no members.
     pub fn of(packed: &'a [u8]) -> Members<'a> {
         let none = Members { packed, encoding: Encoding::Intset, rest: &[], left: 0, last: None };
         Members::read(packed).unwrap_or(none)
@@ -50,7 +51,7 @@ impl<'a> Members<'a> {
         Some(Members { packed, encoding, rest, left, last: None })
     }
 
-    /// Number of members that are still to come.
+    /// Returns the number of remaining members.
     pub fn len(&self) -> usize {
         self.left
     }
@@ -59,7 +60,8 @@ impl<'a> Members<'a> {
         self.left == 0
     }
 
-    /// Whether Redis would store the set in one piece. `SSCAN` returns such a set at once.
+    /// Returns whether Redis would store this set as an intset or listpack, in which case `SSCAN`
+    /// returns all members in one call.
     pub fn is_compact(&self) -> bool {
         self.encoding != Encoding::Hashtable
     }
@@ -75,7 +77,7 @@ impl<'a> Members<'a> {
         std::iter::from_fn(|| members.next_text()).any(|other| other == member)
     }
 
-    /// Calls `show` for each of `members` with whether the set contains it.
+    /// Tests each of `members` for membership and passes the result to `show`.
     pub fn contain<'m>(
         &self,
         members: impl ExactSizeIterator<Item = &'m [u8]>,
@@ -88,7 +90,7 @@ impl<'a> Members<'a> {
         members.for_each(|member| show(set.contains(member)));
     }
 
-    /// The next member of an intset.
+    /// Reads the next member of an intset.
     #[inline]
     pub(super) fn next_integer(&mut self) -> Option<i64> {
         self.left = self.left.checked_sub(1)?;
@@ -100,7 +102,7 @@ impl<'a> Members<'a> {
         self.last
     }
 
-    /// The next member of a set of another encoding.
+    /// Reads the next member of a string-encoded set.
     #[inline]
     pub(super) fn next_text(&mut self) -> Option<&'a [u8]> {
         self.left = self.left.checked_sub(1)?;
@@ -121,7 +123,7 @@ impl<'a> Iterator for Members<'a> {
     }
 }
 
-/// Writes ascending numbers: the first one, and then the differences.
+/// Delta-encodes a sorted list of integers.
 pub(super) fn write_integers(into: &mut Vec<u8>, numbers: &[i64]) {
     if let Some(first) = numbers.first() {
         write_number(into, fold_sign(*first));

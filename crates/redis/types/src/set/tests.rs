@@ -1,4 +1,4 @@
-//! Tests of sets: examples, and random changes beside a simple model.
+//! Tests sets with fixed examples and with random operations checked against a simple model.
 
 use std::collections::BTreeSet;
 
@@ -90,7 +90,8 @@ fn malformed_bytes_are_refused() {
     assert!(Set::decode(b"\x03\0").is_none(), "unknown encoding");
 }
 
-/// Short strings and integers, so that members repeat.
+/// Generates members from a small range of integers and short strings, so that duplicates are
+/// common.
 fn member() -> impl Strategy<Value = String> {
     prop_oneof![8 => (-300..300i64).prop_map(|number| number.to_string()), 1 => "[a-c0]{0,2}"]
 }

@@ -1,7 +1,7 @@
-//! Scores of members that several sorted sets have.
+//! Aggregates the scores of members that appear in several sorted sets.
 //!
-//! Scores are combined from the smallest set to the largest, as in Redis, since sums of `f64`
-//! depend on the order.
+//! Floating-point sums depend on the order of addition, so scores are combined from the smallest
+//! set to the largest, as in Redis.
 
 /// How scores of the same member are combined.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -10,12 +10,13 @@ pub enum Aggregate {
     Sum,
     Min,
     Max,
-    /// The sum of the weights of the inputs with the member; their scores do not count.
+    /// Sums the weights of the input sets that contain the member, ignoring its scores.
     Count,
 }
 
 impl Aggregate {
-    /// What a member with this score contributes. NaN for infinity times 0.
+    /// Returns the weighted contribution of a score. The result is NaN if infinity is multiplied
+    /// by 0.
     pub fn weigh(self, weight: f64, score: f64) -> f64 {
         match self {
             Aggregate::Count => weight,
@@ -23,8 +24,8 @@ impl Aggregate {
         }
     }
 
-    /// The score from that of smaller sets, `None` for the smallest one, and the contribution of
-    /// the next set.
+    /// Combines the score accumulated so far, which is `None` for the first set, with the next
+    /// set's contribution.
     pub fn combine(self, one: Option<f64>, other: f64) -> f64 {
         let Some(one) = one else { return number_or_zero(other) };
         match self {
@@ -36,7 +37,7 @@ impl Aggregate {
     }
 }
 
-/// Infinity less infinity counts as 0, and so does infinity times 0.
+/// Maps NaN to 0. NaN results from adding opposite infinities or multiplying infinity by 0.
 pub fn number_or_zero(number: f64) -> f64 {
     if number.is_nan() { 0.0 } else { number }
 }

@@ -1,17 +1,17 @@
-//! Ranges of scores and of members: `(1 +inf`, `[a (b`.
+//! Score ranges such as `(1 +inf` and lexicographic member ranges such as `[a (b`.
 
 use crate::score;
 
 /// One end of an interval.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Bound<T> {
-    /// Before all values: `-` for members.
+    /// A bound below all values, written `-` in a lexicographic range.
     Lowest,
-    /// After all values: `+` for members.
+    /// A bound above all values, written `+` in a lexicographic range.
     Highest,
-    /// Part of the interval.
+    /// An inclusive bound.
     Included(T),
-    /// Next to the interval.
+    /// An exclusive bound.
     Excluded(T),
 }
 
@@ -23,7 +23,7 @@ pub struct Interval<T> {
 }
 
 impl<T: PartialOrd> Interval<T> {
-    /// Whether `value` is less than the values of the interval.
+    /// Returns whether the interval starts after `value`.
     pub fn is_above(&self, value: &T) -> bool {
         match &self.min {
             Bound::Lowest => false,
@@ -33,7 +33,7 @@ impl<T: PartialOrd> Interval<T> {
         }
     }
 
-    /// Whether `value` is greater than the values of the interval.
+    /// Returns whether the interval ends before `value`.
     pub fn is_below(&self, value: &T) -> bool {
         match &self.max {
             Bound::Lowest => true,
@@ -49,7 +49,7 @@ impl<T: PartialOrd> Interval<T> {
 }
 
 impl Interval<f64> {
-    /// Parses bounds such as `5`, `(5` and `-inf`. `None` if one of them is not a number.
+    /// Parses score bounds such as `5`, `(5` and `-inf`. Returns `None` if either is not a number.
     pub fn of_scores(min: &[u8], max: &[u8]) -> Option<Interval<f64>> {
         let bound = |text: &[u8]| match text {
             [b'(', score @ ..] => score::parse_bound(score).map(Bound::Excluded),
@@ -60,7 +60,8 @@ impl Interval<f64> {
 }
 
 impl<'a> Interval<&'a [u8]> {
-    /// Parses bounds such as `[a`, `(a`, `-` and `+`. `None` if one of them is none of these.
+    /// Parses lexicographic bounds such as `[a`, `(a`, `-` and `+`. Returns `None` if either is
+    /// malformed.
     pub fn of_members(min: &'a [u8], max: &'a [u8]) -> Option<Interval<&'a [u8]>> {
         Some(Interval { min: member_bound(min)?, max: member_bound(max)? })
     }

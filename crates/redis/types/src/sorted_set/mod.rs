@@ -1,12 +1,12 @@
-//! Sorted sets: members with scores, in the order of the scores, then of the members.
+//! The sorted set type, whose members are ordered by score and then lexicographically.
 //!
 //! ```text
 //!  form 1 byte │ count │ score f64 │ length │ member │ score f64 │ length │ member │ …
 //! ```
 //!
-//! Commands that read a few members use [`Entries`] on the packed bytes. Others decode a
-//! [`SortedSet`]. It compares all members to find one. Functions that take several members search
-//! for all of them in one pass, so that a command with many members takes O(n log n).
+//! Commands that read only a few members use [`Entries`] on the packed bytes, and all others decode
+//! a [`SortedSet`]. Finding a member by name requires a full scan, so methods that take several
+//! members look them all up in one pass. This keeps a command with many members at O(n log n).
 
 pub mod combine;
 pub mod interval;
@@ -28,27 +28,29 @@ use super::types::{Collection, Exchange, Named, ValueType};
 use super::validity::{self, Defect};
 use crate::elements::{Compact, CompactEncoding, MAX_LISTPACK_TEXT};
 
-/// Maximum number of members of a listpack: `zset-max-listpack-entries` of Redis.
+/// Maximum number of members in a listpack-encoded sorted set, corresponding to Redis's
+/// `zset-max-listpack-entries`.
 const MAX_LISTPACK_MEMBERS: usize =
     Compact::capacity(ValueType::SortedSet, CompactEncoding::Listpack);
 
-/// A sorted set.
+/// A fully decoded sorted set.
 #[derive(Clone, Debug, Default)]
 pub struct SortedSet {
-    /// The members that `entries` refer to, and maybe others that were removed.
+    /// The buffer of member names that `entries` points into. It may still contain removed members.
     bytes: Vec<u8>,
-    /// In order.
+    /// The members, sorted by score and then by name.
     entries: Vec<Entry>,
-    /// Whether Redis would store the set as a skip list, since the set was too large for a listpack
-    /// at some time.
+    /// Whether Redis would store this set as a skip list because it has ever been too large for a
+    /// listpack.
     is_skiplist: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Entry {
-    /// Not -0, which equals 0, so that the order is total.
+    /// The member's score. Negative zero is normalized to zero so that equal scores also compare
+    /// equal in the total order.
     score: f64,
-    /// Where the member begins in `bytes`.
+    /// The offset of the member's name in `bytes`.
     start: usize,
     length: usize,
 }
@@ -60,7 +62,7 @@ impl Entry {
     }
 }
 
-/// A condition on whether the member exists: `NX`, `XX`.
+/// The `NX` or `XX` option of `ZADD`, which requires the member to be absent or present.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Presence {
     #[default]
@@ -69,7 +71,7 @@ pub enum Presence {
     Present,
 }
 
-/// A condition on the new score of a member that exists: `GT`, `LT`.
+/// The `GT` or `LT` option of `ZADD`, which restricts how an existing member's score may change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Comparison {
     #[default]
@@ -78,7 +80,7 @@ pub enum Comparison {
     Less,
 }
 
-/// When a member gets a score.
+/// The conditions under which `ZADD` sets a member's score.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Condition {
     pub presence: Presence,
@@ -86,17 +88,17 @@ pub struct Condition {
 }
 
 impl Condition {
-    /// Whether a member gets the score `new` in place of another one. `old` is its current score,
-    /// or `None` if it is missing.
+    /// Returns whether setting the score `new` is allowed and would change anything. `old` is the
+    /// current score, or `None` for a new member.
     pub fn changes(self, old: Option<f64>, new: f64) -> bool {
         old != Some(new) && self.admits(old, new)
     }
 
-    /// The score of a member after it is incremented. `old` is its current score, or `None` if it
-    /// is missing. Returns `None` if the condition does not admit the new score.
+    /// Returns a member's score after adding `by`, or `None` if the condition rejects the update.
+    /// `old` is the current score, or `None` for a new member.
     ///
     /// # Errors
-    /// [`NotANumber`]
+    /// Returns [`NotANumber`] if the sum is NaN.
     pub fn increment(self, old: Option<f64>, by: f64) -> Result<Option<f64>, NotANumber> {
         let score = old.map_or(by, |old| old + by);
         if score.is_nan() && self.presence != Presence::Absent {
@@ -120,7 +122,7 @@ impl Condition {
     }
 }
 
-/// How many members were added, and how many got another score.
+/// The numbers of members that were added and whose scores were updated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
     pub added: usize,
@@ -133,13 +135,13 @@ impl Changes {
     }
 }
 
-/// The sum of a score and its increment is not a number: infinity and its opposite.
+/// The error for an increment that produces NaN, which happens when opposite infinities are added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("resulting score is not a number (NaN)")]
 pub struct NotANumber;
 
 impl SortedSet {
-    /// Number of members.
+    /// Returns the number of members.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
@@ -148,12 +150,12 @@ impl SortedSet {
         self.entries.is_empty()
     }
 
-    /// All members with their scores, in order.
+    /// Iterates over all members and their scores in ascending order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&[u8], f64)> + ExactSizeIterator {
         self.slice(0..self.len())
     }
 
-    /// The members at `places`, which must exist.
+    /// Iterates over the members and scores in a range of ranks, which must be in bounds.
     pub fn slice(
         &self,
         places: Range<usize>,
@@ -161,12 +163,12 @@ impl SortedSet {
         self.entries[places].iter().map(move |entry| (entry.member(&self.bytes), entry.score))
     }
 
-    /// The score at `place`, which must exist.
+    /// Returns the score of the member at rank `place`, which must be in bounds.
     pub fn score_at(&self, place: usize) -> f64 {
         self.entries[place].score
     }
 
-    /// The places of `members`; `None` for those that are missing.
+    /// Returns the rank of each of `members`, or `None` for any that is absent.
     pub fn find(&self, members: &[&[u8]]) -> Vec<Option<usize>> {
         let mut order: Vec<usize> = (0..members.len()).collect();
         order.sort_unstable_by_key(|index| members[*index]);
@@ -181,26 +183,26 @@ impl SortedSet {
         places
     }
 
-    /// The scores of `members`; `None` for those that are missing.
+    /// Returns the score of each of `members`, or `None` for any that is absent.
     pub fn scores(&self, members: &[&[u8]]) -> Vec<Option<f64>> {
         let places = self.find(members).into_iter();
         places.map(|place| place.map(|place| self.score_at(place))).collect()
     }
 
-    /// The score of a member.
+    /// Returns the score of `member`, if it is present.
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         self.iter().find(|(other, _)| *other == member).map(|(_, score)| score)
     }
 
-    /// The places of scores.
+    /// Returns the range of ranks whose scores fall within `interval`.
     pub fn places_of_scores(&self, interval: &Interval<f64>) -> Range<usize> {
         let start = self.entries.partition_point(|entry| interval.is_above(&entry.score));
         let end = self.entries.partition_point(|entry| !interval.is_below(&entry.score));
         start..end.max(start)
     }
 
-    /// The places of members. All members must have the same score; otherwise the result is
-    /// unspecified, as in Redis.
+    /// Returns the range of ranks whose members fall within a lexicographic `interval`. As in
+    /// Redis, the result is unspecified unless all members have the same score.
     pub fn places_of_members(&self, interval: &Interval<&[u8]>) -> Range<usize> {
         let mut members = self.iter().map(|(member, _)| member);
         let start = members.position(|member| !interval.is_above(&member)).unwrap_or(self.len());
@@ -208,7 +210,7 @@ impl SortedSet {
         start..start + rest.take_while(|(member, _)| !interval.is_below(member)).count()
     }
 
-    /// Gives members scores, one after the other, where `condition` admits it.
+    /// Adds or updates each member in turn, skipping those that `condition` rejects.
     pub fn add(&mut self, pairs: &[(&[u8], f64)], condition: Condition) -> Changes {
         let members: Vec<&[u8]> = pairs.iter().map(|(member, _)| *member).collect();
         let places = self.find(&members);
@@ -225,7 +227,8 @@ impl SortedSet {
                 self.entries[place].score = score;
                 changes.updated += 1;
             } else {
-                // A single member cannot repeat.
+                // Track new members to detect duplicates, which is unnecessary when there is only
+                // one pair.
                 if pairs.len() > 1 {
                     new.insert(member, self.len());
                 }
@@ -239,11 +242,11 @@ impl SortedSet {
         changes
     }
 
-    /// Adds `by` to the score of a member; a new member gets it as its score. Returns the score, or
-    /// `None` if `condition` does not admit it.
+    /// Adds `by` to a member's score, treating a new member's score as 0. Returns the new score, or
+    /// `None` if `condition` rejects the update.
     ///
     /// # Errors
-    /// [`NotANumber`]; the set is unchanged.
+    /// Returns [`NotANumber`] and leaves the set unchanged if the sum is NaN.
     pub fn increment(
         &mut self,
         member: &[u8],
@@ -254,7 +257,7 @@ impl SortedSet {
         Ok(Some((score, self.add(&[(member, score)], Condition::default()))))
     }
 
-    /// Removes members. Returns how many there were.
+    /// Removes the given members and returns how many were present.
     pub fn remove(&mut self, members: &[&[u8]]) -> usize {
         let mut places: Vec<usize> = self.find(members).into_iter().flatten().collect();
         places.sort_unstable();
@@ -269,7 +272,7 @@ impl SortedSet {
         places.len()
     }
 
-    /// Removes the members at `places`, which must exist.
+    /// Removes the members in a range of ranks, which must be in bounds.
     pub fn remove_places(&mut self, places: Range<usize>) {
         self.entries.drain(places);
     }
@@ -281,7 +284,7 @@ impl SortedSet {
         self.is_skiplist |= self.len() > MAX_LISTPACK_MEMBERS || member.len() > MAX_LISTPACK_TEXT;
     }
 
-    /// Restores the order. Fast if few entries are out of place.
+    /// Re-sorts the entries, which is fast when they are already nearly sorted.
     fn sort(&mut self) {
         let bytes = &self.bytes;
         self.entries.sort_by(|one, other| {
@@ -295,7 +298,7 @@ fn without_sign_of_zero(score: f64) -> f64 {
     score + 0.0
 }
 
-/// Each member must be given once.
+/// Builds a sorted set from member and score pairs, which must not contain duplicate members.
 impl<'m> FromIterator<(&'m [u8], f64)> for SortedSet {
     fn from_iter<I: IntoIterator<Item = (&'m [u8], f64)>>(pairs: I) -> SortedSet {
         let mut set = SortedSet::default();
@@ -313,7 +316,8 @@ impl Collection for SortedSet {
         let count = packed.len();
         let mut set = SortedSet {
             bytes: Vec::with_capacity(bytes.len()),
-            // Each entry has several bytes, so malformed counts allocate little.
+            // Cap the capacity at the input length, so that a corrupt count cannot cause a huge
+            // allocation.
             entries: Vec::with_capacity(count.min(bytes.len())),
             is_skiplist: !packed.is_compact(),
         };

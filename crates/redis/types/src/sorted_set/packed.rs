@@ -1,18 +1,18 @@
-//! Reads the entries of a packed set without decoding all of them.
+//! Reads the entries of a packed sorted set without decoding all of them.
 
 use crate::packing::{read_bytes, read_length, write_number};
 
-/// The entries of a packed set, in order: members with their scores.
+/// An iterator over the members and scores of a packed sorted set, in ascending order.
 #[derive(Clone, Debug)]
 pub struct Entries<'a> {
     is_compact: bool,
-    /// Number of entries that are still to come.
+    /// Number of entries that have not been read yet.
     left: usize,
     pub(super) rest: &'a [u8],
 }
 
 impl<'a> Entries<'a> {
-    /// Malformed bytes have no entries.
+    /// Creates an iterator over a packed sorted set. Malformed input yields no entries.
     pub fn of(packed: &'a [u8]) -> Entries<'a> {
         Entries::read(packed).unwrap_or(Entries { is_compact: true, left: 0, rest: &[] })
     }
@@ -23,7 +23,7 @@ impl<'a> Entries<'a> {
         (*form <= 1).then_some(Entries { is_compact: *form == 0, left, rest })
     }
 
-    /// Number of entries that are still to come.
+    /// Returns the number of remaining entries.
     pub fn len(&self) -> usize {
         self.left
     }
@@ -32,12 +32,13 @@ impl<'a> Entries<'a> {
         self.left == 0
     }
 
-    /// Whether Redis would store the set in one piece. `ZSCAN` returns such a set at once.
+    /// Returns whether Redis would store this set as a listpack, in which case `ZSCAN` returns all
+    /// members in one call.
     pub fn is_compact(&self) -> bool {
         self.is_compact
     }
 
-    /// The score of a member.
+    /// Scans for `member` and returns its score.
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         self.clone().find(|(other, _)| *other == member).map(|(_, score)| score)
     }
@@ -57,7 +58,7 @@ impl<'a> Iterator for Entries<'a> {
     }
 }
 
-/// Writes what precedes the entries.
+/// Writes the encoding byte and entry count that start a packed sorted set.
 pub(super) fn write_header(into: &mut Vec<u8>, is_compact: bool, count: usize) {
     into.push(u8::from(!is_compact));
     write_number(into, count as u64);

@@ -1,4 +1,4 @@
-//! The sorted set against examples, and against a map.
+//! Tests sorted sets with fixed examples and with random operations checked against a map.
 
 use proptest::prelude::*;
 

@@ -1,4 +1,4 @@
-//! A block of a stream: consecutive entries in one [listpack], as Redis has them.
+//! Stream blocks, which store consecutive entries in one [listpack] using the same layout as Redis.
 //!
 //! ```text
 //!  first id │ entries │ deleted │ n │ name … │ 0 │ entry │ entry │ …
@@ -9,7 +9,8 @@
 //!          flags │ id, less the first id │ n │ name │ value … │ number    others
 //! ```
 //!
-//! A deleted entry keeps its place and gets a flag. A block without other entries is removed.
+//! Deleting an entry only sets a flag on it. A block is removed once all of its entries are
+//! deleted.
 
 mod pieces;
 
@@ -19,7 +20,7 @@ use self::pieces::Origin;
 use super::id::StreamId;
 use crate::listpack::{self, Item, Items};
 
-/// An entry that would make a block this long, in bytes, begins a new block.
+/// The block size limit in bytes. An entry that would reach it starts a new block.
 const FULL: usize = 4096;
 /// Maximum number of entries of a block, including deleted ones.
 const MOST_ENTRIES: usize = 100;
@@ -27,10 +28,10 @@ const MOST_ENTRIES: usize = 100;
 const DELETED: i64 = 1;
 const SAME_NAMES: i64 = 2;
 
-/// A block, or one of the pieces in which a large stream stores it.
+/// A block of stream entries, or one of the pieces into which a large stream splits a block.
 #[derive(Clone, Debug)]
 pub struct Block<'a> {
-    /// None of its entries has a lower id, and all earlier entries have one.
+    /// A lower bound on the entry IDs in this block or piece. All earlier entries have smaller IDs.
     pub first_id: StreamId,
     origin: Origin,
     items: Cow<'a, [u8]>,
@@ -38,7 +39,7 @@ pub struct Block<'a> {
     is_changed: bool,
 }
 
-/// When a block is full.
+/// The entry count and byte size at which a stream block is full.
 #[derive(Clone, Copy, Debug)]
 pub struct BlockSize {
     pub entries: usize,
@@ -48,34 +49,34 @@ pub struct BlockSize {
 impl BlockSize {
     pub const LARGEST: BlockSize = BlockSize { entries: MOST_ENTRIES, bytes: FULL };
 
-    /// Maximum number of entries that approximate trimming removes by default.
+    /// Returns the default limit on the number of entries that approximate trimming removes.
     pub const fn trim_limit(self) -> usize {
         100 * self.entries
     }
 }
 
-/// What trimming needs to know of a block.
+/// The ID range and entry count of a block, which trimming uses to decide what to remove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockSummary {
     pub first_id: StreamId,
     /// The id of the last entry, which may be deleted.
     pub last_id: StreamId,
-    /// Number of entries, without the deleted ones.
+    /// Number of live (not deleted) entries in the block.
     pub count: usize,
 }
 
-/// What [`Block::check`] has found out about the ids in a well-formed block.
+/// Properties of the entry IDs in a well-formed block, as determined by [`Block::check`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BlockIds {
     /// The id of the last entry that is not deleted.
     pub last_live: Option<StreamId>,
-    /// Whether an entry follows a deleted one whose id is not lower. This happens after `XSETID`
-    /// has lowered the last id of the stream.
+    /// Whether an entry follows a deleted entry with an equal or higher ID, which can happen after
+    /// `XSETID` lowers the stream's last ID.
     pub are_reused: bool,
 }
 
 impl BlockSummary {
-    /// The summary with the next piece of the block.
+    /// Extends this summary to include the next piece of the same block.
     #[must_use]
     pub fn followed_by(self, next: BlockSummary) -> BlockSummary {
         BlockSummary { count: self.count.saturating_add(next.count), ..next }
@@ -83,7 +84,7 @@ impl BlockSummary {
 }
 
 impl<'a> Block<'a> {
-    /// A block with one entry. `fields` are names and values in turn.
+    /// Creates a block with a single entry. `fields` alternates between names and values.
     pub fn new(id: StreamId, fields: &[&[u8]]) -> Block<'a> {
         let mut items = listpack::empty();
         let counts = [1, 0, fields.len() as i64 / 2].map(Item::Integer);
@@ -95,27 +96,28 @@ impl<'a> Block<'a> {
         block
     }
 
-    /// Reads a stored block. Also returns the bytes that follow it.
+    /// Decodes the block at the start of `bytes` and returns it with the remaining bytes.
     pub fn decode(bytes: &'a [u8]) -> Option<(Block<'a>, &'a [u8])> {
         let (first_id, rest) = StreamId::decode(bytes)?;
         let (items, rest) = listpack::split(rest)?;
         Some((Block::of(first_id, items)?, rest))
     }
 
-    /// The block with these [items](Block::items). `None` if they are malformed.
+    /// Creates a block from its [listpack](Block::items). Returns `None` if that is malformed.
     pub fn of(first_id: StreamId, items: impl Into<Cow<'a, [u8]>>) -> Option<Block<'a>> {
         Block::of_element(first_id, items).filter(Block::begins_block)
     }
 
-    /// Checks the syntax of the block. Returns `None` if a count, a flag or a length is wrong, or if
-    /// an id is not above those of all earlier entries that are not deleted.
+    /// Validates the block's structure. Returns `None` if a count, flag or length is wrong, or if
+    /// an ID is not greater than those of all earlier live entries.
     pub fn check(&self) -> Option<BlockIds> {
         if !listpack::is_valid(&self.items) {
             return None;
         }
         let number = |items: &mut Items<'_>| usize::try_from(items.integer()?).ok();
         let mut items = Items::of(&self.items);
-        // Redis reads the other numbers also as texts, but not this one.
+        // Redis requires the live count to be integer-encoded, although it accepts strings for the
+        // other numbers.
         let Item::Integer(live) = items.next()? else { return None };
         let live = usize::try_from(live).ok()?;
         let deleted = number(&mut items)?;
@@ -157,20 +159,21 @@ impl<'a> Block<'a> {
         (found == [live, deleted] && last.is_some()).then_some(ids)
     }
 
-    /// Removes the [padding](listpack::without_padding) that Redis 8.8 would refuse. The block must
-    /// be well-formed.
+    /// Removes the listpack [padding](listpack::without_padding) that Redis 8.8 would reject. The
+    /// block must be well-formed.
     pub(super) fn remove_padding(&mut self) {
         if let Some(items) = listpack::without_padding(&self.items) {
             self.items = Cow::Owned(items);
         }
     }
 
-    /// Returns whether it has more entries, including deleted ones, than commands put into a block.
+    /// Returns whether the block holds more entries, including deleted ones, than commands would
+    /// ever put in one block.
     pub(super) fn is_oversized(&self) -> bool {
         self.entries().nth(MOST_ENTRIES).is_some()
     }
 
-    /// Its listpack.
+    /// Returns the block's encoded listpack.
     pub fn items(&self) -> &[u8] {
         &self.items
     }
@@ -185,7 +188,7 @@ impl<'a> Block<'a> {
         into.extend_from_slice(&self.items);
     }
 
-    /// Length of the stored block, in bytes.
+    /// Returns the encoded length of the block in bytes.
     pub fn length(&self) -> usize {
         StreamId::LENGTH + self.items.len()
     }
@@ -195,12 +198,12 @@ impl<'a> Block<'a> {
         Block { first_id, origin, items: Cow::Owned(items.into_owned()), is_changed }
     }
 
-    /// Number of entries, without the deleted ones.
+    /// Returns the number of live (not deleted) entries.
     pub fn count(&self) -> usize {
         Items::of(&self.items).number()
     }
 
-    /// Numbers of its live and its deleted entries.
+    /// Returns the numbers of live and deleted entries.
     fn counts(&self) -> (usize, usize) {
         let mut counts = Items::of(&self.items);
         (counts.number(), counts.number())
@@ -214,13 +217,15 @@ impl<'a> Block<'a> {
         listpack::replace(self.items.to_mut(), listpack::HEADER, live as i64);
     }
 
-    /// Number of entries of the block up to the end of this piece, including the deleted ones.
+    /// Returns the number of entries in this piece and all earlier pieces of its block, including
+    /// deleted ones.
     fn entries_so_far(&self) -> usize {
         let (live, deleted) = self.counts();
         self.origin.entries.saturating_add(live + deleted)
     }
 
-    /// Whether Redis would add an entry with these fields to the block that ends with this piece.
+    /// Returns whether Redis would append an entry with these fields to this block instead of
+    /// starting a new one. `self` must be the block's last piece.
     pub fn has_room(&self, fields: &[&[u8]], size: BlockSize) -> bool {
         let added: usize = fields.iter().map(|text| text.len()).sum();
         self.origin.bytes + self.items.len() + added < size.bytes
@@ -231,7 +236,7 @@ impl<'a> Block<'a> {
         BlockSummary { first_id: self.origin.id, last_id: self.last_id(), count: self.count() }
     }
 
-    /// Adds an entry, whose id is higher than all others.
+    /// Appends an entry, whose ID must be greater than all existing IDs.
     pub fn append(&mut self, id: StreamId, fields: &[&[u8]]) {
         let flags = if self.has_names(fields) { SAME_NAMES } else { 0 };
         let count = self.count() as i64;
@@ -265,7 +270,7 @@ impl<'a> Block<'a> {
         listpack::append(self.items.to_mut(), items);
     }
 
-    /// All entries in order, including the deleted ones.
+    /// Iterates over all entries in order, including deleted ones.
     pub fn entries(&self) -> Entries<'_> {
         let mut rest = Items::of(&self.items);
         rest.pass(2);
@@ -275,17 +280,18 @@ impl<'a> Block<'a> {
         Entries { first_id: self.origin.id, count, names, rest }
     }
 
-    /// The entries that are not deleted, in order.
+    /// Iterates over the entries in order, skipping deleted ones.
     pub fn live_entries(&self) -> impl Iterator<Item = Entry<'_>> {
         self.entries().filter(|entry| !entry.is_deleted())
     }
 
-    /// The id of the last entry, which may be deleted.
+    /// Returns the ID of the last entry, even if that entry is deleted.
     pub fn last_id(&self) -> StreamId {
         self.entries().last().map_or(self.first_id, |entry| entry.id)
     }
 
-    /// Deletes the entries for which `is_gone` is true, and returns how many there were.
+    /// Marks the entries for which `is_gone` returns `true` as deleted, and returns how many were
+    /// deleted.
     pub fn delete(&mut self, mut is_gone: impl FnMut(StreamId) -> bool) -> usize {
         let gone: Vec<(usize, i64)> = self
             .entries()
@@ -297,7 +303,7 @@ impl<'a> Block<'a> {
         }
         let (live, deleted) = self.counts();
         let items = self.items.to_mut();
-        // From back to front, so that the positions remain valid.
+        // Update the flags from back to front, so that the remaining offsets stay valid.
         for (position, flags) in gone.iter().rev() {
             listpack::replace(items, *position, flags | DELETED);
         }
@@ -315,7 +321,8 @@ pub struct Entry<'a> {
     pub count: usize,
     flags: i64,
     position: usize,
-    /// The names, if they are not among the values.
+    /// The block's shared field names, or `None` if this entry stores its own names between its
+    /// values.
     names: Option<Items<'a>>,
     values: Items<'a>,
 }
@@ -325,7 +332,7 @@ impl<'a> Entry<'a> {
         self.flags & DELETED != 0
     }
 
-    /// Names and values in turn.
+    /// Iterates over the entry's field names and values, alternating between them.
     pub fn fields(&self) -> impl Iterator<Item = Item<'a>> + use<'a> {
         let mut names = self.names.clone();
         let mut values = self.values.clone();
@@ -336,10 +343,10 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// The entries of a block.
+/// An iterator over the entries of a stream block, including deleted ones.
 pub struct Entries<'a> {
     first_id: StreamId,
-    /// Number of names that entries may share.
+    /// Number of shared field names in the block's header.
     count: usize,
     names: Items<'a>,
     rest: Items<'a>,

@@ -1,4 +1,4 @@
-//! Deletes entries with regard to the groups that refer to them.
+//! Deletes and trims stream entries while accounting for the consumer groups that reference them.
 //!
 //! ```text
 //!  entries    1   2   3   4   5
@@ -10,7 +10,7 @@
 
 use super::{BlockSummary, Groups, Precision, Stream, StreamId, Threshold, Trim};
 
-/// What the deletion of an entry does if groups refer to it.
+/// How to handle consumer group references when deleting a stream entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DeletionPolicy {
     /// `KEEPREF`: the entry is deleted, and remains pending.
@@ -23,8 +23,8 @@ pub enum DeletionPolicy {
 }
 
 impl DeletionPolicy {
-    /// Prepares the deletion of an entry. Returns in how many groups it is no longer pending, or
-    /// `None` if it must not be deleted.
+    /// Applies this policy before deleting an entry. Returns the number of pending references
+    /// removed, or `None` if the entry must be kept.
     pub fn release(self, groups: &mut Groups, id: StreamId) -> Option<usize> {
         match self {
             DeletionPolicy::KeepReferences => Some(0),
@@ -41,9 +41,10 @@ impl DeletionPolicy {
     }
 }
 
-/// Trims a stream entry by entry, because groups decide about each one, or change with it.
+/// Trims a stream one entry at a time, for policies under which consumer groups can veto or must
+/// reflect each deletion.
 ///
-/// As in Redis, [`Precision::Blocks`] only limits the number of deleted entries then.
+/// As in Redis, [`Precision::Blocks`] only caps the number of deleted entries in this mode.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryTrimming {
     trim: Trim,
@@ -58,12 +59,12 @@ impl EntryTrimming {
         EntryTrimming { trim, policy, deleted: 0, remaining: stream.count() }
     }
 
-    /// Number of entries that were deleted so far.
+    /// Returns the number of entries deleted so far.
     pub fn deleted(&self) -> usize {
         self.deleted
     }
 
-    /// Maximum number of entries that may still be deleted.
+    /// Returns an upper bound on how many more entries may be deleted.
     fn excess(&self) -> usize {
         match self.trim.threshold {
             Threshold::Length(length) => self.remaining.saturating_sub(length),
@@ -82,7 +83,7 @@ impl EntryTrimming {
         }
     }
 
-    /// Whether entries of the next block may have to be deleted.
+    /// Returns whether `block` may contain entries that this trim should delete.
     pub fn concerns(&self, block: &BlockSummary) -> bool {
         let is_over = match self.trim.precision {
             Precision::Blocks { limit: Some(limit) } => self.deleted + block.count > limit,
@@ -93,9 +94,9 @@ impl EntryTrimming {
 }
 
 impl Stream<'_> {
-    /// Trims a wholly loaded block. All groups must be loaded, with those of their pending
-    /// entries that are in the block. Returns whether trimming goes on with the next block. `None`
-    /// if the groups are malformed.
+    /// Trims one fully loaded block. All groups must be loaded too, including their pending entries
+    /// within the block. Returns whether to continue with the next block, or `None` if the groups
+    /// are malformed.
     pub fn trim_block(
         &mut self,
         block: BlockSummary,
@@ -105,7 +106,8 @@ impl Stream<'_> {
         let last_id = block.last_id;
         let mut excess = trimming.excess();
         let is_whole = block.count <= excess && trimming.is_old(last_id);
-        // No entry after the last id of a group is acknowledged.
+        // Entries beyond a group's last delivered ID cannot have been acknowledged, so `ACKED`
+        // trimming stops there.
         let is_read = trimming.policy != DeletionPolicy::Acknowledged
             || groups.values().all(|group| group.last_id >= last_id);
         let deleted = self.delete_in_block(block.first_id, |id| {
@@ -131,8 +133,8 @@ mod tests {
         StreamId::new(millis, 0)
     }
 
-    /// 300 entries in 3 blocks. The group `all` has read everything, and entries 2 and 150 are
-    /// pending. The group `some` has read 200 entries, and 150 is pending.
+    /// Builds a stream with 300 entries in 3 blocks. Group `all` has read everything, with entries
+    /// 2 and 150 pending. Group `some` has read 200 entries, with entry 150 pending.
     fn stream() -> Stream<'static> {
         let mut stream = Stream::default();
         (1..=300).for_each(|millis| stream.append(id(millis), &[b"f", b"v"]));
@@ -149,8 +151,8 @@ mod tests {
         stream
     }
 
-    /// Trims a stream that is loaded as a whole. Returns how many entries were deleted, and how
-    /// many references are left.
+    /// Trims a fully loaded stream. Returns the numbers of deleted entries and remaining pending
+    /// references.
     fn trim(stream: &mut Stream<'static>, trim: Trim, policy: DeletionPolicy) -> (usize, usize) {
         let mut trimming = EntryTrimming::new(trim, policy, stream);
         let mut previous = StreamId::MIN;

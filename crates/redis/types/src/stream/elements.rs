@@ -1,4 +1,5 @@
-//! The elements of a large stream.
+//! The storage layout of a large stream, which is split into elements so that each command reads
+//! and writes only a few small records.
 //!
 //! ```text
 //!  suffix of the key                     value
@@ -14,21 +15,23 @@
 //!  5, 6, 7                               messages of idempotent producers: see `sent`
 //! ```
 //!
-//! A block of up to 100 entries is stored in pieces of some hundred bytes: see `block::pieces`.
-//! `XADD` writes the state and the last piece.
+//! A block of up to 100 entries is stored in pieces of a few hundred bytes (see `block::pieces`),
+//! so `XADD` writes only the stream state and the last piece.
 //!
-//! Each pending entry is an element of its own, because `XACK` removes them in any order, and there
-//! can be as many as there are entries. So is each consumer, because programs often have a new name
-//! for each process, and never remove the old ones. No entry has the id 0-0, so the consumers of a
-//! group precede its pending entries.
+//! Each pending entry is a separate element, because `XACK` removes them in arbitrary order and
+//! there can be as many of them as there are entries. Each consumer is also separate, because
+//! applications often use a new consumer name for every process and never remove the old ones.
+//! Consumers are keyed under the ID 0-0, which no entry can have, so they sort before their group's
+//! pending entries.
 //!
-//! The pending entries have the order of their ids. A consumer that claims idle ones needs those
-//! with the oldest delivery. From the first time on that a consumer of the group does so, each
-//! pending entry has a second element, by time.
+//! Pending entries are ordered by ID, but a consumer that claims idle entries needs the oldest
+//! deliveries first. Once any consumer in a group does so, the group maintains a second element for
+//! each pending entry, keyed by delivery time.
 //!
-//! One batch cannot remove millions of pending entries. So `XGROUP DESTROY` removes only the group,
-//! and adds an element with its generation. From then on, commands ignore its consumers and pending
-//! entries, and the thread that removes the elements of deleted collections also removes these.
+//! A single batch cannot delete millions of pending entries. `XGROUP DESTROY` therefore deletes
+//! only the group itself and writes a tombstone for its generation. Commands then ignore that
+//! generation's consumers and pending entries, and the background thread that cleans up deleted
+//! collections removes them later.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -45,66 +48,71 @@ const GROUP: u8 = 2;
 const PENDING: u8 = 3;
 const REMOVED: u8 = 4;
 
-/// Follows the id 0-0 in the key of a consumer.
+/// The tag byte that follows the placeholder ID 0-0 in a consumer's key.
 const CONSUMER: u8 = 1;
-/// Follows the id 0-0 in the key of a delivery.
+/// The tag byte that follows the placeholder ID 0-0 in a key of the delivery time index.
 const DELIVERY: u8 = 2;
 
-/// Maximum length of the name of a group in a large stream together with that of a consumer, in
-/// bytes. The keys of consumers also contain a generation and an id.
+/// Maximum combined length in bytes of a group name and a consumer name in a large stream. It
+/// leaves room in the consumer's key for a generation and an ID.
 pub const LONGEST_GROUP_NAME: usize = MAX_NAME - size_of::<u64>() - StreamId::LENGTH;
-/// The same for a group whose pending entries are [in order](Group::is_ordered).
+/// The name length limit in bytes for a group whose pending entries are
+/// [indexed by delivery time](Group::is_ordered), which requires longer keys.
 pub const LONGEST_ORDERED_GROUP_NAME: usize =
     LONGEST_GROUP_NAME - 1 - size_of::<i64>() - StreamId::LENGTH;
-/// The suffixes of all groups: from the first one to before the second one.
+/// The half-open range of key suffixes that contains all consumer groups.
 pub const GROUP_KEYS: (&[u8], &[u8]) = (&[GROUP], &[PENDING]);
-/// The suffixes of all pieces of blocks, in the same way.
+/// The half-open range of key suffixes that contains all pieces of entry blocks.
 pub const PIECE_KEYS: (&[u8], &[u8]) = (&[BLOCK], &[GROUP]);
-/// The suffixes of all [removed lists](ElementKey::Removed), in the same way.
+/// The half-open range of key suffixes that contains all
+/// [tombstones of pending lists](ElementKey::Removed).
 pub const REMOVED_LIST_KEYS: (&[u8], &[u8]) = (&[REMOVED], &[REMOVED + 1]);
 
-/// Identifies the pending entries of a group of a large stream.
+/// Identifies a consumer group's pending entries list within a large stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PendingList<'k> {
     /// The name of the group.
     pub group: &'k [u8],
-    /// See [`Group::generation`](super::Group::generation).
+    /// Distinguishes this group from earlier groups of the same name. See
+    /// [`Group::generation`](super::Group::generation).
     pub generation: u64,
 }
 
 impl<'k> PendingList<'k> {
-    /// The suffixes of its entries and consumers: from the first one to before the second one.
+    /// Returns the half-open range of key suffixes that covers all of the group's consumers and
+    /// pending entries.
     pub fn keys(self) -> (Vec<u8>, Vec<u8>) {
         let last = ElementKey::Pending(self, StreamId::MAX);
         (ElementKey::Pending(self, StreamId::MIN).suffix(), last.behind())
     }
 
-    /// The suffixes of the entries from one id to another, in the same way.
+    /// Returns the half-open range of key suffixes for the pending entries with IDs in `from..=to`.
     pub fn entry_keys(self, from: StreamId, to: StreamId) -> (Vec<u8>, Vec<u8>) {
         let from = ElementKey::Pending(self, from.max(FIRST_PENDING));
         (from.suffix(), ElementKey::Pending(self, to).behind())
     }
 
-    /// The suffixes of the consumers, in the same way.
+    /// Returns the half-open range of key suffixes that covers the group's consumers.
     pub fn consumer_keys(self) -> (Vec<u8>, Vec<u8>) {
         let from = ElementKey::Consumer(self, &[]).suffix();
         (from, ElementKey::Delivery(self, i64::MIN, StreamId::MIN).suffix())
     }
 
-    /// The suffixes of the deliveries, in the same way.
+    /// Returns the half-open range of key suffixes that covers the group's delivery time index.
     pub fn delivery_keys(self) -> (Vec<u8>, Vec<u8>) {
         let from = ElementKey::Delivery(self, i64::MIN, StreamId::MIN).suffix();
         (from, ElementKey::Pending(self, FIRST_PENDING).suffix())
     }
 
-    /// A suffix of this kind, in which `rest` follows the list.
+    /// Builds a key suffix from the `kind` byte, the group's name and generation, and `rest`.
     fn suffix(self, kind: u8, rest: [&[u8]; 4]) -> Vec<u8> {
         let length = (self.group.len() as u16).to_be_bytes();
         let generation = self.generation.to_be_bytes();
         [&[kind][..], &length, self.group, &generation, rest[0], rest[1], rest[2], rest[3]].concat()
     }
 
-    /// Reads an encoded list. Also returns the bytes that follow it.
+    /// Decodes a group name and generation from the start of `bytes`, and also returns the
+    /// remaining bytes.
     fn decode(bytes: &'k [u8]) -> Option<(PendingList<'k>, &'k [u8])> {
         let (length, rest) = bytes.split_first_chunk()?;
         let (group, rest) = rest.split_at_checked(usize::from(u16::from_be_bytes(*length)))?;
@@ -113,7 +121,7 @@ impl<'k> PendingList<'k> {
     }
 }
 
-/// The lowest id of a pending entry.
+/// The lowest ID that a pending entry can have.
 const FIRST_PENDING: StreamId = StreamId::new(0, 1);
 
 /// Identifies an element of a stream.
@@ -121,15 +129,15 @@ const FIRST_PENDING: StreamId = StreamId::new(0, 1);
 pub enum ElementKey<'k> {
     /// The ids and counters of the stream. This element always exists.
     State,
-    /// A piece of a block, by its [first id](Block::first_id).
+    /// A piece of an entry block, keyed by its [first ID](Block::first_id).
     Block(StreamId),
     Group(&'k [u8]),
     Pending(PendingList<'k>, StreamId),
-    /// By its name.
+    /// A consumer in a group, keyed by its name.
     Consumer(PendingList<'k>, &'k [u8]),
-    /// By the time at which a pending entry was delivered, and its id.
+    /// An index record for a pending entry, keyed by delivery time and entry ID.
     Delivery(PendingList<'k>, i64, StreamId),
-    /// A list whose entries are no longer pending, but may still be stored.
+    /// A tombstone for a removed pending list whose elements may not have been cleaned up yet.
     Removed(PendingList<'k>),
     Sent(SentBy, Sent<'k>),
 }
@@ -154,7 +162,7 @@ impl<'k> ElementKey<'k> {
         }
     }
 
-    /// The key of the element in a collection.
+    /// Returns the element's full key within `collection`.
     pub fn key_in(self, collection: CollectionId) -> Vec<u8> {
         match self {
             ElementKey::State => collection.key(Part::Stream, &[STATE]),
@@ -167,14 +175,16 @@ impl<'k> ElementKey<'k> {
         }
     }
 
-    /// A suffix between this block or pending entry and the next one.
+    /// Returns the smallest key suffix that sorts after this element, for use as an exclusive upper
+    /// bound.
     pub fn behind(self) -> Vec<u8> {
         let mut suffix = self.suffix();
         suffix.push(0);
         suffix
     }
 
-    /// The element with this suffix. `None` if a later release wrote it.
+    /// Parses a key suffix. Returns `None` if it is not recognized, for example because a newer
+    /// release wrote it.
     pub fn parse(suffix: &'k [u8]) -> Option<ElementKey<'k>> {
         let (kind, rest) = suffix.split_first()?;
         match *kind {
@@ -206,7 +216,7 @@ impl<'k> ElementKey<'k> {
     }
 }
 
-/// An id as bytes with the order of ids.
+/// Encodes a stream ID so that byte order matches ID order.
 pub(super) fn ordered(id: StreamId) -> [u8; 16] {
     ((u128::from(id.millis) << 64) | u128::from(id.sequence)).to_be_bytes()
 }
@@ -216,7 +226,7 @@ pub(super) fn read_ordered(bytes: &[u8]) -> Option<StreamId> {
     Some(StreamId::new((id >> 64) as u64, id as u64))
 }
 
-/// The value of a pending entry.
+/// The stored value of a pending entry in a large stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PendingElement<'p> {
     /// The name of the consumer.
@@ -234,7 +244,7 @@ impl<'p> PendingElement<'p> {
         value
     }
 
-    /// `None` if the value is malformed.
+    /// Decodes a stored pending entry. Returns `None` if it is malformed.
     pub fn decode(mut value: &'p [u8]) -> Option<PendingElement<'p>> {
         let delivered_at = unfold_sign(read_number(&mut value)?);
         let deliveries = unfold_sign(read_number(&mut value)?);
@@ -242,7 +252,8 @@ impl<'p> PendingElement<'p> {
     }
 }
 
-/// The value of a consumer, with the number of its pending entries, and the first loaded one.
+/// Encodes a consumer, given its total number of pending entries and the lowest ID among those that
+/// are loaded.
 fn encode_consumer(consumer: &Consumer, pending: usize, first: Option<StreamId>) -> Vec<u8> {
     let first = match (first, consumer.not_loaded) {
         (first, 0) => first.unwrap_or_default(),
@@ -257,7 +268,7 @@ fn encode_consumer(consumer: &Consumer, pending: usize, first: Option<StreamId>)
     value
 }
 
-/// The consumer with this value. `None` if it is malformed.
+/// Decodes a stored consumer. Returns `None` if it is malformed.
 pub(super) fn decode_consumer(name: &[u8], mut value: &[u8]) -> Option<Consumer> {
     Some(Consumer {
         name: name.to_vec(),
@@ -268,7 +279,7 @@ pub(super) fn decode_consumer(name: &[u8], mut value: &[u8]) -> Option<Consumer>
     })
 }
 
-/// Whether commands could have stored an element of a stream with this suffix and this value.
+/// Returns whether `suffix` and `value` form a well-formed stream element.
 pub fn is_valid_element(suffix: &[u8], value: &[u8]) -> bool {
     match ElementKey::parse(suffix) {
         Some(ElementKey::State) => Stream::default().read_state(value).is_some(),
@@ -286,13 +297,15 @@ pub fn is_valid_element(suffix: &[u8], value: &[u8]) -> bool {
     }
 }
 
-/// Whether the element with this suffix may share a record with its neighbors. Only pending
-/// entries do: a command changes several of the other kinds, and each would write a whole record.
+/// Returns whether this element may share a record with its neighbors. Only pending entries may,
+/// because a command modifies several elements of the other kinds and would rewrite a whole shared
+/// record for each.
 pub fn is_packable(suffix: &[u8]) -> bool {
     matches!(ElementKey::parse(suffix), Some(ElementKey::Pending(..)))
 }
 
-/// The piece of a block that an element stores. `None` for another element, or a malformed one.
+/// Decodes an element as a piece of an entry block. Returns `None` if it is malformed or is another
+/// kind of element.
 pub fn piece_of<'v>(suffix: &[u8], value: &'v [u8]) -> Option<Block<'v>> {
     let ElementKey::Block(first_id) = ElementKey::parse(suffix)? else { return None };
     Block::of_element(first_id, value)
@@ -302,12 +315,12 @@ pub fn piece_of<'v>(suffix: &[u8], value: &'v [u8]) -> Option<Block<'v>> {
 pub type LoadedElement<'s> = (Vec<u8>, Cow<'s, [u8]>);
 
 impl Stream<'static> {
-    /// Adds an element of a large stream. The first one must be its [state](ElementKey::State), and
-    /// a group precedes its consumers, and a consumer its pending entries. Those of removed groups
-    /// are ignored. `None` if the element is malformed.
+    /// Loads one element of a large stream, returning `None` if it is malformed. The
+    /// [state](ElementKey::State) must be loaded first, each group before its consumers, and each
+    /// consumer before its pending entries. Elements of removed groups are ignored.
     ///
-    /// The value of a block is moved, because a copy takes time: `value` is empty afterwards. Other
-    /// values stay.
+    /// To avoid a copy, the bytes of a block are moved out of `value`, leaving it empty. Other
+    /// values are left unchanged.
     pub fn insert(&mut self, suffix: &[u8], value: &mut Vec<u8>) -> Option<()> {
         match ElementKey::parse(suffix)? {
             ElementKey::State => self.read_state(value)?,
@@ -345,8 +358,8 @@ impl Stream<'static> {
         Some(())
     }
 
-    /// A large stream of which only the [state](ElementKey::State) is loaded. `None` if the value is
-    /// malformed.
+    /// Creates a large stream with only its [state](ElementKey::State) loaded. Returns `None` if
+    /// `value` is malformed.
     pub fn of_state(value: &[u8]) -> Option<Stream<'static>> {
         let mut stream = Stream::default();
         stream.read_state(value)?;
@@ -360,7 +373,8 @@ impl Stream<'static> {
         }
     }
 
-    /// The group with these pending entries, unless it was removed.
+    /// Returns the loaded group that owns this pending list, or `None` if the group has been
+    /// removed.
     fn group_of(
         &mut self,
         PendingList { group, generation }: PendingList<'_>,
@@ -369,7 +383,7 @@ impl Stream<'static> {
         Some(group).filter(|group| group.generation == generation)
     }
 
-    /// The names of the groups of a large stream that were added.
+    /// Returns the names of a large stream's loaded consumer groups.
     pub fn group_names(&self) -> Vec<Vec<u8>> {
         match &self.groups {
             StoredGroups::Separate(groups) => groups.keys().cloned().collect(),
@@ -377,7 +391,7 @@ impl Stream<'static> {
         }
     }
 
-    /// A group of a large stream, if it was added.
+    /// Returns the named consumer group of a large stream, if it has been loaded.
     pub fn group(&self, name: &[u8]) -> Option<&Group> {
         match &self.groups {
             StoredGroups::Separate(groups) => groups.get(name),
@@ -385,28 +399,30 @@ impl Stream<'static> {
         }
     }
 
-    /// The pending entries of a group of a large stream. `None` if the group was not added.
+    /// Returns the identifier of a group's pending list in a large stream, or `None` if the group
+    /// is not loaded.
     pub fn pending_list<'k>(&self, group: &'k [u8]) -> Option<PendingList<'k>> {
         let generation = self.group(group)?.generation;
         Some(PendingList { group, generation })
     }
 
-    /// Gives a group of a large stream another [generation](super::Group::generation).
+    /// Sets the [generation](super::Group::generation) of a consumer group in a large stream.
     pub fn set_generation(&mut self, group: &[u8], generation: u64) {
         if let Some(group) = self.separate_groups().and_then(|groups| groups.get_mut(group)) {
             group.generation = generation;
         }
     }
 
-    /// Notes that a group of a large stream has its pending entries [in order](Group::is_ordered).
+    /// Marks a group in a large stream as having its pending entries
+    /// [indexed by delivery time](Group::is_ordered).
     pub fn set_ordered(&mut self, group: &[u8]) {
         if let Some(group) = self.separate_groups().and_then(|groups| groups.get_mut(group)) {
             group.is_ordered = true;
         }
     }
 
-    /// The suffix of the [delivery](ElementKey::Delivery) of a pending entry that was added. `None`
-    /// if its group has no deliveries, or for another element.
+    /// Returns the key suffix of the [delivery index record](ElementKey::Delivery) for a loaded
+    /// pending entry. Returns `None` for other elements, or if the group has no such index.
     pub fn delivery_of(&self, suffix: &[u8], value: &[u8]) -> Option<Vec<u8>> {
         let ElementKey::Pending(list, id) = ElementKey::parse(suffix)? else { return None };
         let group = self.group(list.group).filter(|group| group.generation == list.generation)?;
@@ -414,8 +430,8 @@ impl Stream<'static> {
         group.is_ordered.then(|| ElementKey::Delivery(list, delivered_at, id).suffix())
     }
 
-    /// Number of pending entries of a consumer of a large stream, and an id that none of them
-    /// precedes. 0 if the consumer was not added.
+    /// Returns a consumer's number of pending entries in a large stream, and a lower bound on their
+    /// IDs. The count is 0 if the consumer is not loaded.
     pub fn pending_of(&self, group: &[u8], consumer: &[u8]) -> (usize, StreamId) {
         let Some(group) = self.group(group) else { return Default::default() };
         let Ok(place) = group.find(consumer) else { return Default::default() };
@@ -424,8 +440,8 @@ impl Stream<'static> {
         (group.pending_counts()[place], loaded.map_or(first, |loaded| loaded.min(first)))
     }
 
-    /// Notes how many consumers and pending entries a group of a large stream has in the store.
-    /// Called before the command changes the group.
+    /// Records how many consumers and pending entries are stored for a group of a large stream.
+    /// Must be called before the command modifies the group.
     pub fn set_totals(&mut self, group: &[u8], consumers: usize, pending: usize) {
         let group = self.separate_groups().and_then(|groups| groups.get_mut(group));
         if let Some(group) = group {
@@ -456,7 +472,7 @@ impl Stream<'static> {
         Some(())
     }
 
-    /// The value of its [state](ElementKey::State).
+    /// Encodes the value of the stream's [state](ElementKey::State) element.
     pub fn state(&self) -> Vec<u8> {
         let mut value = Vec::with_capacity(2 * StreamId::LENGTH + 3 * size_of::<u64>());
         self.last_id.encode(&mut value);
@@ -475,13 +491,14 @@ impl Stream<'static> {
         Scattered::Yes
     }
 
-    /// All loaded elements. Blocks that have not changed since they were read have no value. `None`
-    /// if the stream must be one record.
+    /// Encodes all loaded elements, leaving the values of unmodified blocks empty. Returns `None`
+    /// if the stream can only be stored as a single record.
     pub fn loaded_elements(&self) -> Option<Vec<LoadedElement<'_>>> {
         self.elements_with(Block::is_changed)
     }
 
-    /// All loaded elements. Only the blocks for which `is_written` is true have values.
+    /// Encodes all loaded elements, including a block's value only if `is_written` returns `true`
+    /// for it.
     fn elements_with<'s>(
         &'s self,
         is_written: fn(&Block<'static>) -> bool,

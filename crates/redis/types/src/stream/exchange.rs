@@ -1,4 +1,4 @@
-//! Streams as plain data, for `DUMP`, `RESTORE` and exports.
+//! Converts streams to and from the plain representation used by `DUMP`, `RESTORE` and exports.
 
 use super::{Block, Group, Groups, Pending, Producers, Stream, StreamEntries, StreamId, group};
 use crate::listpack;
@@ -35,11 +35,12 @@ impl Exchange for Stream<'static> {
         Some(stream)
     }
 
-    /// Converts the stream to an object and back, which copies no entries. The result is what any
-    /// other format would have stored, for example without negative times.
+    /// Validates and normalizes the stream by converting it to an object and back, without copying
+    /// its entries. The result matches an import from any other format, so it has no negative
+    /// timestamps, for example.
     fn admit(self) -> Result<Self, Defect> {
         let groups = self.packed_groups();
-        // A name or an id that repeats would be missing.
+        // Re-encoding detects duplicate names or IDs, because decoding drops them.
         let are_same = |decoded: Groups| group::encode(&decoded) == *groups;
         let has_usual_size = |block: &Block<'_>| block.count() > 0 && !block.is_oversized();
         let is_well_formed = self.blocks.iter().all(has_usual_size)
@@ -85,7 +86,8 @@ fn outer_group(name: Vec<u8>, mut group: Group) -> rdb::Group {
     }
 }
 
-/// `None` if two consumers have the same name, or a pending entry has no consumer.
+/// Converts an RDB consumer group to the internal form. Returns `None` if a consumer name is
+/// duplicated or a pending entry has no consumer.
 fn inner_group(object: rdb::Group) -> Option<(Vec<u8>, Group)> {
     let time = |time: u64| i64::try_from(time).unwrap_or(i64::MAX);
     let mut group = Group {

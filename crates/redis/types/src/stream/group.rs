@@ -1,5 +1,5 @@
-//! Groups of consumers: each entry is delivered to one consumer of a group, and is pending until
-//! that consumer acknowledges it.
+//! Stream consumer groups. Each entry is delivered to one consumer in a group and remains pending
+//! until it is acknowledged.
 //!
 //! ```text
 //!  group      name │ last id: 2 │ entries read │ n │ consumer … │ n │ pending entry …
@@ -7,76 +7,78 @@
 //!  pending    id: 2 │ place of its consumer │ delivered at │ deliveries
 //! ```
 //!
-//! All groups are in one [listpack]. The milliseconds of a pending entry and the time of its
-//! delivery are stored as differences from the entry before it. Unknown numbers are -1.
+//! A small stream stores all of its groups in one [listpack]. The millisecond part of each pending
+//! entry's ID and its delivery time are delta-encoded against the previous entry. Unknown values
+//! are stored as -1.
 
 use std::collections::BTreeMap;
 
 use super::id::StreamId;
 use crate::listpack::{self, Item, Items};
 
-/// The groups of a stream by name.
+/// A stream's consumer groups, keyed by name.
 pub type Groups = BTreeMap<Vec<u8>, Group>;
 
-/// Times are those of the store's clock, in milliseconds.
+/// A stream consumer group. Its timestamps are in milliseconds on the store's clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Group {
     /// The highest id that was delivered.
     pub last_id: StreamId,
-    /// Number of entries of the stream up to `last_id`, including removed ones. `None` if it is
-    /// unknown.
+    /// Number of stream entries up to `last_id`, including removed ones, or `None` if unknown.
     pub entries_read: Option<u64>,
-    /// The consumers in the order of their names.
+    /// The group's consumers, sorted by name.
     pub consumers: Vec<Consumer>,
     pub pending: BTreeMap<StreamId, Pending>,
-    /// A random number in the keys of the pending entries of a large stream. So a new group never
-    /// has those of an earlier one with the same name. A small stream does not store it.
+    /// A random number included in the keys of pending entries, so that a new group never inherits
+    /// those of an earlier group with the same name. Only large streams store it.
     pub generation: u64,
-    /// Whether a large stream also has the pending entries in the order of their deliveries. A
-    /// consumer that claims idle entries needs that.
+    /// Whether a large stream also indexes this group's pending entries by delivery time, which is
+    /// needed to claim idle entries.
     pub is_ordered: bool,
-    /// Number of consumers that the command has not loaded, if it has counted them. 0 in a small
-    /// stream, as the next one.
+    /// Number of consumers that the command has counted but not loaded. Always 0 for a small
+    /// stream.
     pub other_consumers: usize,
-    /// Number of their pending entries.
+    /// Number of pending entries that belong to consumers that are not loaded. Always 0 for a small
+    /// stream.
     pub other_pending: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Consumer {
     pub name: Vec<u8>,
-    /// When it last asked for entries.
+    /// The time at which the consumer last requested entries, in milliseconds.
     pub seen_at: i64,
-    /// When it last got entries.
+    /// The time at which the consumer last received entries, in milliseconds.
     pub active_at: Option<i64>,
-    /// Number of its pending entries that the command has not loaded into [`Group::pending`]. 0 in
-    /// a small stream.
+    /// Number of this consumer's pending entries that are not loaded into [`Group::pending`].
+    /// Always 0 for a small stream.
     pub not_loaded: usize,
-    /// None of its pending entries in a large stream has a lower id.
+    /// A lower bound on the IDs of this consumer's pending entries in a large stream.
     pub first: StreamId,
 }
 
-/// A delivered entry that is not acknowledged.
+/// An entry that has been delivered but not yet acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pending {
-    /// The place of its consumer in [`Group::consumers`].
+    /// The index of the owning consumer in [`Group::consumers`].
     pub consumer: usize,
     pub delivered_at: i64,
     pub deliveries: i64,
 }
 
 impl Group {
-    /// The place of a consumer, or the place where it would be.
+    /// Returns the index of the named consumer, or `Err` with the index at which to insert it.
     pub fn find(&self, name: &[u8]) -> Result<usize, usize> {
         self.consumers.binary_search_by(|consumer| consumer.name.as_slice().cmp(name))
     }
 
-    /// Whether [`find`](Group::find) finds each consumer.
+    /// Returns whether the consumers are strictly sorted by name, as [`find`](Group::find)
+    /// requires.
     pub(super) fn has_sorted_consumers(&self) -> bool {
         self.consumers.is_sorted_by(|one, next| one.name < next.name)
     }
 
-    /// Adds a consumer at the place that [`find`](Group::find) returned.
+    /// Creates a consumer at the insertion index returned by [`find`](Group::find).
     pub fn insert(&mut self, place: usize, name: &[u8], now: i64) {
         let name = name.to_vec();
         let active_at = None;
@@ -85,7 +87,7 @@ impl Group {
         self.enter(place, Consumer { name, seen_at: now, active_at, not_loaded, first });
     }
 
-    /// As [`insert`](Group::insert), for a consumer that was read.
+    /// Like [`insert`](Group::insert), but for an existing consumer loaded from the store.
     pub fn enter(&mut self, place: usize, consumer: Consumer) {
         self.consumers.insert(place, consumer);
         for pending in self.pending.values_mut().filter(|pending| pending.consumer >= place) {
@@ -93,7 +95,8 @@ impl Group {
         }
     }
 
-    /// Removes a consumer and its pending entries, and returns how many there were.
+    /// Removes a consumer together with its pending entries, and returns the number of those
+    /// entries.
     pub fn remove(&mut self, place: usize) -> usize {
         let count = self.pending_counts()[place];
         self.consumers.remove(place);
@@ -104,7 +107,7 @@ impl Group {
         count
     }
 
-    /// Number of pending entries of each consumer.
+    /// Returns the number of pending entries for each loaded consumer.
     pub fn pending_counts(&self) -> Vec<usize> {
         let not_loaded = self.consumers.iter().map(|consumer| consumer.not_loaded);
         let mut counts: Vec<usize> = not_loaded.collect();
@@ -112,7 +115,7 @@ impl Group {
         counts
     }
 
-    /// The lowest loaded pending entry of each consumer.
+    /// Returns each consumer's lowest ID among the loaded pending entries.
     pub fn first_pending(&self) -> Vec<Option<StreamId>> {
         let mut first = vec![None; self.consumers.len()];
         for (id, pending) in self.pending.iter().rev() {
@@ -121,19 +124,20 @@ impl Group {
         first
     }
 
-    /// Number of pending entries.
+    /// Returns the group's total number of pending entries.
     pub fn pending_count(&self) -> usize {
         let not_loaded = self.consumers.iter().map(|consumer| consumer.not_loaded);
         self.pending.len() + not_loaded.sum::<usize>() + self.other_pending
     }
 
-    /// Number of consumers. In a large stream, the [holder](super::HOLDER) must be loaded.
+    /// Returns the number of consumers visible to clients. In a large stream, the hidden
+    /// [holder of released entries](super::HOLDER) must be loaded so that it can be excluded.
     pub fn consumer_count(&self) -> usize {
         self.consumers.iter().filter(|it| !it.is_holder()).count() + self.other_consumers
     }
 }
 
-/// `None` if the listpack is malformed.
+/// Decodes a small stream's consumer groups. Returns `None` if the listpack is malformed.
 pub fn decode(pack: &[u8]) -> Option<Groups> {
     let mut items = Items::of(pack);
     let mut groups = Groups::new();
@@ -174,7 +178,7 @@ fn decode_group(items: &mut Items<'_>) -> Option<Group> {
     Some(group)
 }
 
-/// The groups as a listpack.
+/// Encodes a small stream's consumer groups as one listpack.
 pub fn encode(groups: &Groups) -> Vec<u8> {
     let mut pack = listpack::empty();
     for (name, group) in groups {
@@ -206,10 +210,10 @@ fn append(
     listpack::append(pack, items.chain(encode_pending(pending)));
 }
 
-/// Encodes a group of a large stream without its consumers and pending entries, but with its
-/// generation.
+/// Encodes a group's record for a large stream. It includes the generation, but not the consumers
+/// or pending entries.
 pub fn encode_alone(group: &Group) -> Vec<u8> {
-    // Seven numbers of up to 10 bytes each.
+    // Reserve space for seven numbers of up to 10 bytes each.
     let mut pack = Vec::with_capacity(listpack::EMPTY.len() + 70);
     pack.extend_from_slice(listpack::EMPTY);
     append(&mut pack, group, &[], &BTreeMap::new());
@@ -218,7 +222,8 @@ pub fn encode_alone(group: &Group) -> Vec<u8> {
     pack
 }
 
-/// Reads what [`encode_alone`] has returned. `None` if the bytes are malformed, or have consumers.
+/// Decodes a group record written by [`encode_alone`]. Returns `None` if it is malformed or
+/// contains consumers.
 pub fn decode_alone(pack: &[u8]) -> Option<Group> {
     let mut items = Items::of(pack);
     let mut group = decode_group(&mut items).filter(|group| group.consumers.is_empty())?;

@@ -1,4 +1,5 @@
-//! Ids of stream entries: a time in milliseconds, and a number within that millisecond.
+//! Stream entry IDs, which consist of a millisecond timestamp and a sequence number within that
+//! millisecond.
 //!
 //! ```text
 //!  1526919030474-55    an id
@@ -9,22 +10,22 @@
 
 use std::fmt;
 
-/// The id of an entry.
+/// The ID of a stream entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId {
     pub millis: u64,
     pub sequence: u64,
 }
 
-/// Why an argument is not an id.
+/// An error from parsing a stream ID argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IdError {
     #[error("Invalid stream ID specified as stream command argument")]
     Invalid,
-    /// There is no id after the excluded one.
+    /// The exclusive start of a range is the maximum ID, so no ID can follow it.
     #[error("invalid start ID for the interval")]
     Start,
-    /// There is no id before the excluded one.
+    /// The exclusive end of a range is the minimum ID, so no ID can precede it.
     #[error("invalid end ID for the interval")]
     End,
 }
@@ -39,7 +40,7 @@ impl StreamId {
         StreamId { millis, sequence }
     }
 
-    /// The id with these differences from this one.
+    /// Adds signed deltas to both parts of the ID, wrapping on overflow.
     pub(super) fn plus(self, millis: i64, sequence: i64) -> StreamId {
         StreamId {
             millis: self.millis.wrapping_add_signed(millis),
@@ -47,7 +48,7 @@ impl StreamId {
         }
     }
 
-    /// The next higher id.
+    /// Returns the next higher ID, or `None` if this is the maximum.
     pub fn next(self) -> Option<StreamId> {
         match self.sequence.checked_add(1) {
             Some(sequence) => Some(StreamId { sequence, ..self }),
@@ -55,7 +56,7 @@ impl StreamId {
         }
     }
 
-    /// The next lower id.
+    /// Returns the next lower ID, or `None` if this is the minimum.
     pub fn previous(self) -> Option<StreamId> {
         match self.sequence.checked_sub(1) {
             Some(sequence) => Some(StreamId { sequence, ..self }),
@@ -63,10 +64,10 @@ impl StreamId {
         }
     }
 
-    /// Parses an id. `sequence` is used if the text has only the milliseconds.
+    /// Parses a stream ID, using `sequence` as the default if the text contains only milliseconds.
     ///
     /// # Errors
-    /// [`IdError::Invalid`], also for `-` and `+`.
+    /// Returns [`IdError::Invalid`] if the text is malformed or is `-` or `+`.
     pub fn parse(text: &[u8], sequence: u64) -> Result<StreamId, IdError> {
         let id = match text.iter().position(|byte| *byte == b'-') {
             None => parse_number(text).map(|millis| StreamId { millis, sequence }),
@@ -77,10 +78,11 @@ impl StreamId {
         id.ok_or(IdError::Invalid)
     }
 
-    /// As [`parse`](StreamId::parse), but accepts `-` and `+`.
+    /// Like [`parse`](StreamId::parse), but also accepts `-` and `+` for the minimum and maximum
+    /// IDs.
     ///
     /// # Errors
-    /// [`IdError::Invalid`].
+    /// Returns [`IdError::Invalid`] if the text is malformed.
     pub fn parse_bound(text: &[u8], sequence: u64) -> Result<StreamId, IdError> {
         match text {
             b"-" => Ok(StreamId::MIN),
@@ -89,10 +91,11 @@ impl StreamId {
         }
     }
 
-    /// Parses the start of a range.
+    /// Parses the start of a range into an inclusive bound.
     ///
     /// # Errors
-    /// [`IdError::Invalid`], or [`IdError::Start`] if the range excludes the highest id.
+    /// Returns [`IdError::Invalid`] if the text is malformed, or [`IdError::Start`] if it is an
+    /// exclusive bound at the maximum ID.
     pub fn parse_start(text: &[u8]) -> Result<StreamId, IdError> {
         match text {
             [b'(', excluded @ ..] if !excluded.is_empty() => {
@@ -102,10 +105,11 @@ impl StreamId {
         }
     }
 
-    /// Parses the end of a range.
+    /// Parses the end of a range into an inclusive bound.
     ///
     /// # Errors
-    /// [`IdError::Invalid`], or [`IdError::End`] if the range excludes the lowest id.
+    /// Returns [`IdError::Invalid`] if the text is malformed, or [`IdError::End`] if it is an
+    /// exclusive bound at the minimum ID.
     pub fn parse_end(text: &[u8]) -> Result<StreamId, IdError> {
         match text {
             [b'(', excluded @ ..] if !excluded.is_empty() => {
@@ -115,7 +119,7 @@ impl StreamId {
         }
     }
 
-    /// Reads a stored id. Also returns the bytes that follow it.
+    /// Decodes the ID at the start of `bytes` and returns it with the remaining bytes.
     pub(super) fn decode(bytes: &[u8]) -> Option<(StreamId, &[u8])> {
         let (millis, rest) = bytes.split_first_chunk()?;
         let (sequence, rest) = rest.split_first_chunk()?;

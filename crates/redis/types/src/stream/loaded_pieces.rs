@@ -1,11 +1,12 @@
-//! The pieces of blocks that a stream has in memory. In a small stream, each block is one piece.
+//! Manages the block pieces that a stream has loaded into memory. In a small stream, each block is
+//! a single piece.
 
 use std::ops::Range;
 
 use super::{Block, BlockSummary, NotLoaded, Stream, StreamId};
 
 impl<'a> Stream<'a> {
-    /// Adds a stored piece of a large stream.
+    /// Adds a block piece that was loaded from the store.
     pub fn insert_piece(&mut self, piece: Block<'a>) {
         let NotLoaded { entries, blocks } = &mut self.not_loaded;
         *entries = entries.saturating_sub(piece.count());
@@ -14,7 +15,7 @@ impl<'a> Stream<'a> {
         self.blocks.insert(place, piece);
     }
 
-    /// The last loaded piece that does not begin after `id`.
+    /// Returns the last loaded piece that starts at or before `id`.
     pub fn piece_at(&self, id: StreamId) -> Option<&Block<'a>> {
         self.blocks.get(self.place_at(id)?)
     }
@@ -27,14 +28,14 @@ impl<'a> Stream<'a> {
         self.blocks.pop_back()
     }
 
-    /// The places of the loaded pieces of a block.
+    /// Returns the index range of the loaded pieces that belong to a block.
     fn places(&self, block_id: StreamId) -> Range<usize> {
         let start = self.blocks.partition_point(|piece| piece.block_id() < block_id);
         let pieces = self.blocks.range(start..).take_while(|piece| piece.block_id() == block_id);
         start..start + pieces.count()
     }
 
-    /// The loaded pieces of the first block whose id is higher than `id`.
+    /// Summarizes the loaded pieces of the first block whose ID is greater than `id`.
     pub fn block_after(&self, id: StreamId) -> Option<BlockSummary> {
         let next = self.blocks.get(self.blocks.partition_point(|piece| piece.block_id() <= id))?;
         let pieces = self.blocks.range(self.places(next.block_id()));
@@ -53,7 +54,8 @@ impl<'a> Stream<'a> {
         deleted
     }
 
-    /// Removes a block without entries. Unless a loaded piece has entries, all must be loaded.
+    /// Removes a block if it has no live entries. Either a non-empty piece or all of the block's
+    /// pieces must be loaded.
     pub(super) fn remove_if_empty(&mut self, block_id: StreamId) {
         if self.blocks.range(self.places(block_id)).all(|piece| piece.count() == 0) {
             self.remove_block(block_id);
@@ -64,14 +66,15 @@ impl<'a> Stream<'a> {
         self.blocks.drain(self.places(block_id));
     }
 
-    /// Sets the last id, which is not below that of the last entry. Removes the pieces after it,
-    /// which must be loaded: they have only deleted entries, and new pieces may need their keys.
+    /// Sets the stream's last ID, which must not be below that of the last live entry. Any later
+    /// pieces must be loaded and are removed, because they contain only deleted entries and new
+    /// pieces may need their keys.
     pub fn set_last_id(&mut self, last_id: StreamId) {
         self.last_id = last_id;
         self.blocks.retain(|piece| piece.first_id <= last_id);
     }
 
-    /// Joins the pieces of each block. `None` if one is missing.
+    /// Merges the loaded pieces into whole blocks. Returns `None` if a piece is missing.
     pub fn join_pieces(&mut self) -> Option<()> {
         for piece in std::mem::take(&mut self.blocks) {
             match piece.begins_block() {

@@ -1,4 +1,5 @@
-//! Streams: entries in the order of their ids, and groups of consumers that read them.
+//! The stream type: a log of entries ordered by ID, and the consumer groups that read it. A small
+//! stream is packed into one record:
 //!
 //! ```text
 //!  ┌─────────┬─────────────────┬───────────────┬──────────┬─────────┬─────────┬───┐
@@ -7,13 +8,15 @@
 //!  └─────────┴─────────────────┴───────────────┴──────────┴─────────┴─────────┴───┘
 //! ```
 //!
-//! If the stream has [`Producers`], they follow the groups.
+//! Any idempotent [`Producers`] are stored after the groups.
 //!
-//! Parsing a [`Stream`] finds the blocks, but does not decode them. So an entry is added without
-//! decoding the others. Only commands on groups decode the groups.
+//! Decoding is lazy. Parsing a [`Stream`] locates its blocks without decoding them, so an entry can
+//! be appended without reading the others, and the groups are decoded only by commands that use
+//! them.
 //!
-//! A large stream is stored as several [elements](crate::elements). A [`Stream`] then contains only
-//! the elements that a command has loaded, and the number of the others.
+//! A large stream is stored as separate [elements](crate::elements). A [`Stream`] then holds only
+//! the elements that the current command has loaded, plus counts of the entries and blocks that it
+//! has not.
 
 mod block;
 mod deletion;
@@ -60,16 +63,18 @@ use super::types::{Collection, ValueType};
 
 #[derive(Clone, Debug)]
 pub struct Stream<'a> {
-    /// The highest id that an entry has or had.
+    /// The highest ID assigned to an entry, even if that entry has since been deleted.
     pub last_id: StreamId,
     /// The highest id that `XDEL` has deleted. Trimming does not count.
     pub max_deleted_id: StreamId,
     /// Number of entries that were ever added.
     pub entries_added: u64,
-    /// `None` until an idempotent producer or its settings are used.
+    /// The state of idempotent producers, which is `None` until one is used or its settings are
+    /// changed.
     pub producers: Option<Box<Producers>>,
     groups: StoredGroups<'a>,
-    /// The blocks, or the loaded pieces of them. No block is empty, but a piece may be.
+    /// The stream's blocks or, for a large stream, the loaded pieces of its blocks. A block always
+    /// has live entries, but a piece may have none.
     blocks: VecDeque<Block<'a>>,
     not_loaded: NotLoaded,
 }
@@ -82,25 +87,25 @@ enum StoredGroups<'a> {
     Separate(Groups),
 }
 
-/// Numbers of entries and blocks of a large stream that the command has not loaded. A block counts
-/// with its first piece.
+/// The numbers of entries and blocks in a large stream that the command has not loaded. A block
+/// counts as loaded once its first piece is.
 #[derive(Clone, Copy, Debug, Default)]
 struct NotLoaded {
     entries: usize,
     blocks: usize,
 }
 
-/// The id that a client wants for a new entry.
+/// The ID that a client requests for a new entry in `XADD`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewId {
-    /// `*`
+    /// `*`: the server generates the whole ID.
     Automatic,
-    /// `millis-*`
+    /// `millis-*`: the client gives the timestamp, and the server generates the sequence number.
     InMillisecond(u64),
     Given(StreamId),
 }
 
-/// Why an entry cannot get its id.
+/// The reason why no ID can be assigned to a new stream entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddError {
     #[error("The stream has exhausted the last possible ID, unable to add more items")]
@@ -110,8 +115,10 @@ pub enum AddError {
 }
 
 impl NewId {
+    /// Parses the ID argument of `XADD`.
+    ///
     /// # Errors
-    /// [`IdError::Invalid`].
+    /// Returns [`IdError::Invalid`] if it is malformed.
     pub fn parse(text: &[u8]) -> Result<NewId, IdError> {
         if text == b"*" {
             return Ok(NewId::Automatic);
@@ -126,7 +133,7 @@ impl NewId {
 }
 
 impl<'a> Stream<'a> {
-    /// Reads a stored stream without copying it. `None` if it is malformed.
+    /// Parses a packed stream without copying it. Returns `None` if it is malformed.
     pub fn parse(bytes: &'a [u8]) -> Option<Stream<'a>> {
         let (last_id, rest) = StreamId::decode(bytes)?;
         let (max_deleted_id, rest) = StreamId::decode(rest)?;
@@ -153,24 +160,25 @@ impl<'a> Stream<'a> {
         })
     }
 
-    /// Length of the stored stream, in bytes.
+    /// Returns the length of the packed stream in bytes.
     pub fn encoded_length(&self) -> usize {
         let blocks: usize = self.blocks.iter().map(Block::length).sum();
         let producers = self.producers.as_ref().map_or(0, |it| it.packed().len());
         2 * StreamId::LENGTH + size_of::<u64>() + self.packed_groups().len() + producers + blocks
     }
 
-    /// Number of entries.
+    /// Returns the number of entries, including those that are not loaded.
     pub fn count(&self) -> usize {
         self.not_loaded.entries + self.blocks.iter().map(Block::count).sum::<usize>()
     }
 
-    // --- entries ---
+    // Operations on entries.
 
-    /// The id of the next entry.
+    /// Resolves the requested ID for the next entry, using `now` as the timestamp of an automatic
+    /// ID.
     ///
     /// # Errors
-    /// If it would not be higher than all others.
+    /// Fails if the resulting ID would not be greater than the stream's last ID.
     pub fn next_id(&self, wanted: NewId, now: u64) -> Result<StreamId, AddError> {
         let following = self.last_id.next().ok_or(AddError::Exhausted)?;
         let id = match wanted {
@@ -186,12 +194,13 @@ impl<'a> Stream<'a> {
         if id > self.last_id { Ok(id) } else { Err(AddError::NotHigher) }
     }
 
-    /// Adds an entry with the [next id](Stream::next_id). `fields` are names and values in turn.
+    /// Appends an entry whose `id` was obtained from [`next_id`](Stream::next_id). `fields`
+    /// alternates between names and values.
     pub fn append(&mut self, id: StreamId, fields: &[&[u8]]) {
         self.append_within(BlockSize::LARGEST, id, fields);
     }
 
-    /// As [`append`](Stream::append), with smaller blocks.
+    /// Like [`append`](Stream::append), but limits blocks to the given `size`.
     pub fn append_within(&mut self, size: BlockSize, id: StreamId, fields: &[&[u8]]) {
         let is_large = matches!(self.groups, StoredGroups::Separate(_));
         match self.blocks.back_mut().filter(|block| block.has_room(fields, size)) {
@@ -207,7 +216,7 @@ impl<'a> Stream<'a> {
         self.entries_added = self.entries_added.wrapping_add(1);
     }
 
-    /// The entries from one id to another, both included.
+    /// Iterates over the entries with IDs from `from` to `to`, inclusive.
     pub fn range(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
         let first = self.place_at(from).unwrap_or(0);
         let entries = self.blocks.range(first..).flat_map(Block::live_entries);
@@ -215,7 +224,7 @@ impl<'a> Stream<'a> {
         entries.take_while(move |entry| entry.id <= to)
     }
 
-    /// As [`range`](Stream::range), beginning with the highest id.
+    /// Like [`range`](Stream::range), but iterates in descending ID order.
     pub fn range_back(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
         let end = self.blocks.partition_point(|block| block.first_id <= to);
         let entries = self.blocks.range(..end).rev().flat_map(|block| {
@@ -227,7 +236,7 @@ impl<'a> Stream<'a> {
         entries.take_while(move |entry| entry.id >= from)
     }
 
-    /// The entry with this id.
+    /// Returns the entry with this ID, if it exists.
     pub fn entry(&self, id: StreamId) -> Option<Entry<'_>> {
         self.range(id, id).next()
     }
@@ -240,8 +249,8 @@ impl<'a> Stream<'a> {
         self.range_back(StreamId::MIN, StreamId::MAX).next()
     }
 
-    /// Deletes the entry with this id, and returns whether there was one. If no other entry of its
-    /// piece remains, the whole block must be loaded.
+    /// Deletes an entry and returns whether it existed. If it is the only live entry in its piece,
+    /// the whole block must be loaded.
     pub fn delete(&mut self, id: StreamId) -> bool {
         let Some(place) = self.place_at(id) else { return false };
         let is_deleted = self.blocks[place].delete(|other| other == id) > 0;
@@ -252,14 +261,15 @@ impl<'a> Stream<'a> {
         is_deleted
     }
 
-    // --- groups ---
+    // Operations on consumer groups.
 
-    /// The groups by name. `None` if they are malformed.
+    /// Returns the consumer groups keyed by name, or `None` if they are malformed.
     pub fn groups(&self) -> Option<Groups> {
         self.decoded_groups().map(Cow::into_owned)
     }
 
-    /// As [`groups`](Stream::groups), but does not copy those of a large stream.
+    /// Like [`groups`](Stream::groups), but borrows the groups of a large stream instead of cloning
+    /// them.
     fn decoded_groups(&self) -> Option<Cow<'_, Groups>> {
         match &self.groups {
             StoredGroups::Packed(pack) => group::decode(pack).map(Cow::Owned),
@@ -274,8 +284,8 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// Moves the groups out, until [`put_groups`](Stream::put_groups) moves them back. `None` if
-    /// they are malformed.
+    /// Takes the consumer groups out for modification, to be returned with
+    /// [`put_groups`](Stream::put_groups). Returns `None` if they are malformed.
     pub fn take_groups(&mut self) -> Option<Groups> {
         match &mut self.groups {
             StoredGroups::Packed(pack) => group::decode(pack),
@@ -297,14 +307,15 @@ impl<'a> Stream<'a> {
         }
     }
 
-    // --- what `XINFO` shows of Redis' radix tree ---
+    // Emulation of the radix tree statistics that Redis reports in `XINFO`.
 
-    /// Number of blocks, which are the keys of the tree.
+    /// Returns the number of blocks, which corresponds to the number of keys in Redis's radix tree.
     pub fn block_count(&self) -> usize {
         self.blocks.iter().filter(|piece| piece.begins_block()).count() + self.not_loaded.blocks
     }
 
-    /// Number of nodes that the tree would have. Estimated if some blocks are not loaded.
+    /// Returns the number of nodes that Redis's radix tree would have. This is an estimate if some
+    /// blocks are not loaded.
     pub fn node_count(&self) -> usize {
         let mut ids: Vec<StreamId> = self.blocks.iter().map(Block::block_id).collect();
         ids.dedup();

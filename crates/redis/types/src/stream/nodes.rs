@@ -1,4 +1,4 @@
-//! The size of the radix tree in which Redis would keep the blocks of a stream.
+//! Computes the size of the radix tree in which Redis would keep a stream's blocks.
 //!
 //! ```text
 //!  ids 5-0 and 5-1:  [15 shared bytes] ─▶ [0 1] ─┬▶ []     4 nodes: a run of bytes, a branch, two
@@ -7,17 +7,17 @@
 
 use super::id::StreamId;
 
-/// Length of a key of the tree, in bytes.
+/// Length of a radix tree key, in bytes.
 const LENGTH: usize = StreamId::LENGTH;
 
-/// The number of nodes for `ids`, which are in order.
+/// Returns the number of nodes in a radix tree of `ids`, which must be sorted.
 pub fn count(ids: impl Iterator<Item = StreamId>) -> usize {
     let keys: Vec<u128> =
         ids.map(|id| (u128::from(id.millis) << 64) | u128::from(id.sequence)).collect();
     if keys.is_empty() { 1 } else { below(&keys, 0) }
 }
 
-/// The number of nodes for keys that share their first `depth` bytes.
+/// Returns the number of nodes in the subtree for keys that share their first `depth` bytes.
 fn below(keys: &[u128], depth: usize) -> usize {
     let (Some(first), Some(last)) = (keys.first(), keys.last()) else { return 0 };
     let shared = (first ^ last).leading_zeros() as usize / 8;
@@ -36,7 +36,7 @@ fn below(keys: &[u128], depth: usize) -> usize {
 mod tests {
     use super::*;
 
-    /// The numbers are from `XINFO STREAM` of Redis, for streams with blocks of one entry.
+    /// The expected counts come from Redis's `XINFO STREAM`, on streams with one entry per block.
     #[test]
     fn as_many_as_redis_has() {
         let nodes = |ids: &[(u64, u64)]| {

@@ -1,5 +1,5 @@
-//! The entries of a stream for `DUMP`, `RESTORE` and exports, in the blocks in which Redis and this
-//! server store them. So entries share the names of their fields, and need little memory.
+//! Holds a stream's entries for `DUMP`, `RESTORE` and exports. The entries stay in the block format
+//! used by both Redis and this server, which saves memory by sharing field names.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -9,18 +9,20 @@ use super::{Block, Entry, Stream, StreamId};
 use crate::rdb::{EntryId, StreamEntry};
 use crate::validity::{Defect, require};
 
-/// Entries in the order of their ids.
+/// A stream's entries in ID order, packed into blocks.
 #[derive(Clone, Default)]
 pub struct StreamEntries {
-    /// Has no groups, and its last id is that of the last entry that is not deleted.
+    /// The stream that stores the entries. It has no groups, and its last ID is that of the last
+    /// live entry.
     pub(super) stream: Stream<'static>,
-    /// The first defect of an entry. It is noted when the entry is added, so that the blocks are
-    /// parsed only once however often the stream is validated.
+    /// The first defect found in any entry. It is recorded as entries are added, so repeated
+    /// validation does not reparse the blocks.
     defect: Option<Defect>,
 }
 
 impl StreamEntries {
-    /// Takes the blocks of a stored stream. Invalid blocks are kept, so that they can be shown.
+    /// Wraps the blocks of a stored stream. Invalid blocks are kept so that they can still be
+    /// displayed.
     pub(super) fn of(blocks: VecDeque<Block<'static>>) -> StreamEntries {
         let mut entries = StreamEntries::default();
         for mut block in blocks {
@@ -36,7 +38,7 @@ impl StreamEntries {
         entries
     }
 
-    /// Checks a block that is to follow the others, and returns the last id with this block.
+    /// Validates a block that is about to be appended, and returns the resulting last ID.
     fn check_next(&self, block: &Block<'_>) -> Result<StreamId, Defect> {
         let ids = block.check().ok_or(Defect::Malformed)?;
         let Some(last_id) = ids.last_live else { return Ok(self.stream.last_id) };
@@ -44,16 +46,16 @@ impl StreamEntries {
         self.check_entry(block.first_id, fewest_fields.unwrap_or(0)).map(|()| last_id)
     }
 
-    /// Checks an entry that is to follow the others.
+    /// Validates the ID and field count of an entry that is about to be appended.
     fn check_entry(&self, id: StreamId, fields: usize) -> Result<(), Defect> {
         require(id > self.stream.last_id, Defect::UnorderedIds)?;
         require(fields > 0, Defect::EntryWithoutFields)
     }
 
-    /// Returns the id of the last entry, or `0-0` if there is none.
+    /// Returns the ID of the last entry, or `0-0` if there is none.
     ///
     /// # Errors
-    /// The first defect of an entry.
+    /// Returns the first defect found in any entry.
     pub(crate) fn checked_last_id(&self) -> Result<EntryId, Defect> {
         self.defect.map_or(Ok(outer(self.stream.last_id)), Err)
     }
@@ -70,18 +72,18 @@ impl StreamEntries {
         self.stream.range(StreamId::MIN, StreamId::MAX).map(|entry| unpack(&entry))
     }
 
-    /// The id of the first entry.
+    /// Returns the ID of the first entry, if any.
     pub fn first_id(&self) -> Option<EntryId> {
         self.stream.first().map(|entry| outer(entry.id))
     }
 
-    /// The nodes that Redis would have: their ids, and their listpacks.
+    /// Iterates over the blocks as Redis stream nodes, yielding each node's ID and listpack.
     pub(crate) fn nodes(&self) -> impl ExactSizeIterator<Item = (EntryId, &[u8])> {
         self.stream.blocks.iter().map(|block| (outer(block.first_id), block.items()))
     }
 
-    /// Adds the entries of a node of Redis. `charge` is called before more memory is needed than for the
-    /// node. `None` if the node is malformed, or `charge` returns `None`.
+    /// Appends the entries of a Redis stream node, calling `charge` before allocating memory beyond
+    /// the node itself. Returns `None` if the node is malformed or `charge` returns `None`.
     pub(crate) fn add_node(
         &mut self,
         id: EntryId,
@@ -98,7 +100,8 @@ impl StreamEntries {
             }
             return Some(());
         }
-        // Redis was configured to have longer nodes.
+        // This node came from a Redis configured for larger nodes, so repack its entries into
+        // normal blocks.
         for entry in block.live_entries() {
             let texts: Vec<_> = entry.fields().map(|item| item.text()).collect();
             let texts: Vec<&[u8]> = texts.iter().map(|text| &text[..]).collect();
@@ -108,7 +111,8 @@ impl StreamEntries {
         Some(())
     }
 
-    /// `fields` are names and values in turn.
+    /// Appends an entry, or records its defect if it is invalid. `fields` alternates between names
+    /// and values.
     fn add(&mut self, id: StreamId, fields: &[&[u8]]) {
         match self.check_entry(id, fields.len()) {
             Ok(()) => self.stream.append(id, fields),
@@ -126,7 +130,8 @@ fn unpack(entry: &Entry<'_>) -> StreamEntry {
     StreamEntry { id: outer(entry.id), fields }
 }
 
-/// Entries that no stream can have make [`types::pack`](crate::types::pack) fail.
+/// Collects entries into blocks. An invalid entry is not reported here, but makes
+/// [`types::pack`](crate::types::pack) fail later.
 impl FromIterator<StreamEntry> for StreamEntries {
     fn from_iter<I: IntoIterator<Item = StreamEntry>>(entries: I) -> StreamEntries {
         let mut all = StreamEntries::default();

@@ -1,4 +1,5 @@
-//! Idempotent producers: a stream remembers their recent messages, and so recognizes a repetition.
+//! Idempotent stream producers. A stream remembers each producer's recent messages so that it can
+//! detect duplicates.
 //!
 //! ```text
 //!  settings         duration │ maximum size │ added │ duplicates                  as LEB128
@@ -6,8 +7,8 @@
 //!  a large stream   settings │ epoch                                              behind its state
 //! ```
 //!
-//! A large stream has [three elements](super::sent) for each message. A message expires by the time
-//! in the id of its entry, so all nodes and replicas agree.
+//! A large stream stores [three elements](super::sent) per message. Expiration is based on the
+//! timestamp in the ID of the message's entry, so all nodes and replicas agree on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -17,10 +18,11 @@ use xxhash_rust::xxh3::Xxh3Default;
 use super::{Sent, StreamId};
 use crate::packing::{read_bytes, read_length, read_number, write_number};
 
-/// Begins the producers of a small stream. No block has the id 0-0.
+/// Marks the start of the producer section in a packed stream. It is unambiguous because no block
+/// has the ID 0-0.
 const MARK: [u8; StreamId::LENGTH] = [0; StreamId::LENGTH];
 
-/// What a producer has sent, by the names that the client has chosen.
+/// Identifies an idempotent message by the producer name and message name that the client chose.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Message {
     pub producer: Vec<u8>,
@@ -28,8 +30,8 @@ pub struct Message {
 }
 
 impl Message {
-    /// Names a message by its fields, in any order. Redis computes the same name, so a repetition
-    /// is also recognized after a move from or to it.
+    /// Derives a message name by hashing the fields, regardless of their order. Redis computes the
+    /// same name, so duplicates are still detected after migrating to or from Redis.
     pub fn of_content(producer: &[u8], fields: &[&[u8]]) -> Message {
         let mut sums = [0u64; 2];
         let mut bits = [0u64; 2];
@@ -49,11 +51,11 @@ impl Message {
     }
 }
 
-/// How long a stream remembers messages.
+/// Limits on the age and number of the messages that a stream remembers for deduplication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
     pub seconds: u64,
-    /// Maximum number of messages of each producer.
+    /// Maximum number of messages remembered per producer.
     pub max_size: u64,
 }
 
@@ -61,13 +63,13 @@ impl Retention {
     pub const SECONDS: RangeInclusive<u64> = 1..=86_400;
     pub const SIZES: RangeInclusive<u64> = 1..=10_000;
 
-    /// `None` if a number is out of range.
+    /// Creates retention settings. Returns `None` if either value is out of range.
     pub fn new(seconds: u64, max_size: u64) -> Option<Retention> {
         let is_valid = Self::SECONDS.contains(&seconds) && Self::SIZES.contains(&max_size);
         is_valid.then_some(Retention { seconds, max_size })
     }
 
-    /// The messages of entries with a lower id have expired at this time of day.
+    /// Returns the lowest entry ID whose message has not expired at the wall-clock time `now`.
     pub fn oldest(self, now: u64) -> StreamId {
         StreamId::new(now.saturating_sub(self.seconds.saturating_mul(1000)), 0)
     }
@@ -91,23 +93,27 @@ pub struct Producers {
     pub retention: Retention,
     /// Number of messages that were ever added.
     pub added: u64,
-    /// Number of repetitions that were ever recognized.
+    /// Total number of duplicate messages ever detected.
     pub duplicates: u64,
-    /// The entry of each message; in a large stream, only of those that were loaded.
+    /// Maps each remembered message to its entry ID. For a large stream, it contains only the
+    /// loaded messages.
     pub ids: BTreeMap<Message, StreamId>,
-    /// A part of the keys of messages in a large stream. Raising it forgets all of them at once.
+    /// A counter included in a large stream's message keys. Incrementing it invalidates all
+    /// remembered messages in one step.
     pub epoch: u64,
-    /// What a large stream has in the store, if the command has counted it.
+    /// The numbers of producers and messages stored for a large stream, if the command has counted
+    /// them.
     pub stored: Option<Tracked>,
 }
 
 impl Producers {
-    /// Whether there is more than statistics. Releases before Redis 8.6 cannot keep that.
+    /// Returns whether there are remembered messages or non-default settings, which releases before
+    /// Redis 8.6 cannot store.
     pub fn is_used(&self) -> bool {
         !self.ids.is_empty() || self.retention != Retention::default()
     }
 
-    /// As in Redis, another retention forgets all messages.
+    /// Changes the retention settings and, as in Redis, forgets all remembered messages.
     pub fn set_retention(&mut self, retention: Retention) {
         (self.retention, self.epoch) = (retention, self.epoch.wrapping_add(1));
         self.ids.clear();
@@ -118,7 +124,7 @@ impl Producers {
         self.ids.retain(|_, id| *id >= oldest);
     }
 
-    /// The loaded messages of a producer, in the order of their names.
+    /// Iterates over a producer's loaded messages in name order.
     pub fn of<'p>(&'p self, producer: &'p [u8]) -> impl Iterator<Item = (&'p Message, StreamId)> {
         let first = Message { producer: producer.to_vec(), name: Vec::new() };
         let later = self.ids.range(first..).map(|(message, id)| (message, *id));
@@ -134,7 +140,7 @@ impl Producers {
         }
     }
 
-    /// All loaded messages.
+    /// Iterates over the loaded messages of all producers.
     pub(super) fn sent(&self) -> impl Iterator<Item = Sent<'_>> {
         self.ids.iter().map(|(message, id)| Sent::new(self.epoch, message, *id))
     }
@@ -161,20 +167,21 @@ impl Producers {
         Some(Box::new(Producers { retention, added, duplicates, ..Producers::default() }))
     }
 
-    /// Appends the part of the state of a large stream.
+    /// Appends the producer settings and epoch to a large stream's state record.
     pub(super) fn write_state(&self, into: &mut Vec<u8>) {
         self.write_settings(into);
         write_number(into, self.epoch);
     }
 
-    /// `None` if the bytes are malformed.
+    /// Decodes the producer section of a large stream's state record. Returns `None` if it is
+    /// malformed.
     pub(super) fn read_state(mut from: &[u8]) -> Option<Box<Producers>> {
         let mut producers = Producers::read_settings(&mut from)?;
         producers.epoch = read_number(&mut from)?;
         Some(producers)
     }
 
-    /// The part of a small stream.
+    /// Encodes the producer section of a small, packed stream.
     pub(super) fn packed(&self) -> Vec<u8> {
         let mut packed = MARK.to_vec();
         self.write_settings(&mut packed);
@@ -190,7 +197,8 @@ impl Producers {
         packed
     }
 
-    /// Takes that part from the beginning of `from`, if it is there. `None` if it is malformed.
+    /// Consumes the producer section of a packed stream from `from`. Returns `Some(None)` if there
+    /// is none, and `None` if it is malformed.
     pub(super) fn unpack(from: &mut &[u8]) -> Option<Option<Box<Producers>>> {
         let Some(rest) = from.strip_prefix(&MARK) else { return Some(None) };
         *from = rest;

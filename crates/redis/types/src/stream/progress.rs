@@ -1,4 +1,4 @@
-//! How far a group is behind its stream, without counting entries.
+//! Computes a consumer group's lag without scanning the stream's entries.
 //!
 //! ```text
 //!  added:   1   2   3   4   5   6        the first two were trimmed
@@ -7,15 +7,15 @@
 //!               read 3      last id of a group: read 5, lag 1
 //! ```
 //!
-//! The number of entries up to an id is known at both ends of a stream. In between, a group counts
-//! what it reads, as long as `XDEL` has deleted nothing after its last id. The rules are those of
-//! Redis.
+//! The number of entries added up to a given ID is known only at the two ends of the stream. In
+//! between, a group counts the entries it reads, and that count is valid as long as `XDEL` has
+//! deleted nothing after the group's last ID. These rules match Redis.
 
 use super::Stream;
 use super::group::Group;
 use super::id::StreamId;
 
-/// What the progress of groups depends on.
+/// The ID bounds and counters of a stream from which a consumer group's lag is computed.
 #[derive(Clone, Copy, Debug)]
 pub struct Extent {
     count: u64,
@@ -36,9 +36,11 @@ impl Extent {
         }
     }
 
-    /// Number of entries that the group has not read. `None` if it is unknown.
+    /// Returns the number of entries that the group has not read yet, or `None` if it cannot be
+    /// determined.
     pub fn lag(&self, group: &Group) -> Option<i64> {
-        // The group has read none of the entries, and did not count those that were trimmed.
+        // A group positioned before the first entry lags by the whole stream. Its counter is
+        // unusable because it missed the trimmed entries.
         let is_behind = group.last_id < self.first_id && self.max_deleted_id < self.first_id;
         if self.count == 0 || is_behind {
             return Some(self.count as i64);
@@ -48,7 +50,7 @@ impl Extent {
         Some((self.entries_added as i64).wrapping_sub(read as i64))
     }
 
-    /// Notes that an entry was delivered to the group.
+    /// Records that entry `id` was delivered to the group, advancing its last ID and read counter.
     pub fn advance(&self, group: &mut Group, id: StreamId) {
         if id <= group.last_id {
             return;
@@ -62,12 +64,13 @@ impl Extent {
     }
 
     fn has_gap_after(&self, id: StreamId) -> bool {
-        // What was deleted before the first entry leaves no gap.
+        // Deletions before the first remaining entry do not leave a gap.
         let has_deleted = self.count > 0 && self.max_deleted_id != StreamId::MIN;
         has_deleted && self.first_id <= self.max_deleted_id && id <= self.max_deleted_id
     }
 
-    /// Number of entries up to `id` that were ever added. `None` if it is unknown.
+    /// Returns how many entries were ever added up to and including `id`, or `None` if that is
+    /// unknown.
     fn entries_up_to(&self, id: StreamId) -> Option<u64> {
         if self.entries_added == 0 {
             return Some(0);

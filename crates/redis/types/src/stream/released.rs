@@ -1,19 +1,21 @@
-//! Pending entries that `XNACK` has released. They have no consumer, and any consumer may claim them.
+//! Pending entries released by `XNACK`, which have no owner and may be claimed by any consumer.
 //!
-//! They are stored like other pending entries, and belong to a *holder*: a consumer with a reserved
-//! name, which commands do not show. Their time of delivery is the number of their release, so
-//! they seem to have been idle for decades, and are claimed in the order of their release.
+//! They are stored as ordinary pending entries of a *holder*, a hidden consumer with a reserved
+//! name. Their delivery time is set to a small release counter, so they appear to have been idle
+//! for decades and are claimed in the order in which they were released.
 //!
-//! Payloads and replicas get them in the same way, for a consumer with an empty name. Each release
-//! of Redis understands that.
+//! `DUMP` payloads and replicas receive them in the same form, but under a consumer with an empty
+//! name, which every Redis version understands.
 
 use super::group::{Consumer, Group, Pending};
 use super::id::StreamId;
 
-/// The name of the holder. Its `seen_at` is the number of the next release.
+/// The reserved name of the hidden consumer that owns released entries. Its `seen_at` field stores
+/// the next value of the release counter.
 pub const HOLDER: &[u8] = b"\0aryavarth\0";
 
-/// The number of a release is lower. As a time in milliseconds, this is in 1987.
+/// Exclusive upper bound of the counter that orders released entries. Read as Unix milliseconds, it
+/// falls in 1987.
 pub const RELEASES: i64 = 1 << 39;
 
 impl Consumer {
@@ -23,17 +25,20 @@ impl Consumer {
 }
 
 impl Group {
-    /// The name of the consumer of an entry. `None` if the entry is released.
+    /// Returns the name of the consumer that owns a pending entry, or `None` if the entry has been
+    /// released.
     pub fn owner(&self, pending: &Pending) -> Option<&[u8]> {
         self.consumers.get(pending.consumer).filter(|it| !it.is_holder()).map(|it| &it.name[..])
     }
 
-    /// Number of released entries. In a large stream, the holder must be loaded.
+    /// Returns the number of entries released by `XNACK`. In a large stream, the hidden `HOLDER`
+    /// consumer must be loaded.
     pub fn released_count(&self) -> usize {
         self.find(HOLDER).map_or(0, |holder| self.pending_counts()[holder])
     }
 
-    /// Makes an entry pending without a consumer. In a large stream, the holder must be loaded.
+    /// Marks an entry as pending without an owner. In a large stream, the hidden `HOLDER` consumer
+    /// must be loaded.
     pub fn release(&mut self, id: StreamId, deliveries: i64) {
         let consumer = self.find(HOLDER).unwrap_or_else(|place| {
             self.insert(place, HOLDER, 0);
@@ -44,11 +49,13 @@ impl Group {
         self.pending.insert(id, Pending { consumer, delivered_at, deliveries });
     }
 
-    /// Gives the released entries to the consumer with an empty name, and removes the holder.
+    /// Prepares the group for export by moving released entries from the hidden holder to a
+    /// consumer with an empty name.
     pub(super) fn export_released(&mut self) {
         let Ok(holder) = self.find(HOLDER) else { return };
         let released = self.pending.iter().filter(|(_, pending)| pending.consumer == holder);
-        // A client that reads under the name of the holder gives its entries real times.
+        // Clamp the delivery time, because a client that reads under the holder's name would give
+        // entries real timestamps.
         let exported = |pending: &Pending| Pending {
             consumer: 0,
             delivered_at: pending.delivered_at.min(RELEASES - 1),

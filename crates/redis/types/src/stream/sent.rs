@@ -1,4 +1,5 @@
-//! The elements for a message of an [idempotent producer](super::producers) in a large stream.
+//! The three index elements that a large stream stores for each message of an
+//! [idempotent producer](super::producers).
 //!
 //! ```text
 //!  suffix of the key                           value   finds
@@ -12,13 +13,13 @@ use super::elements::{ordered, read_ordered};
 use super::producers::Message;
 use crate::elements::MAX_NAME;
 
-/// Maximum length of the names of a producer and its message together, in bytes.
+/// Maximum combined length of a producer name and a message name, in bytes.
 pub const LONGEST_MESSAGE: usize = MAX_NAME - size_of::<u64>() - StreamId::LENGTH;
 
-/// The suffixes from the first one to before the second one.
+/// A half-open range of key suffixes.
 type Suffixes = (Vec<u8>, Vec<u8>);
 
-/// One of the three elements of a message.
+/// One of the three indexes in which an idempotent message is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SentBy {
     Name = 5,
@@ -34,13 +35,14 @@ impl SentBy {
     }
 }
 
-/// A message with the id of its entry.
+/// An idempotent producer's message, together with the ID of the entry that it created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sent<'k> {
     pub epoch: u64,
     pub producer: &'k [u8],
     pub name: &'k [u8],
-    /// A suffix [by name](SentBy::Name) lacks it.
+    /// The ID of the message's stream entry. The [name index](SentBy::Name) stores it in the value
+    /// instead of the key.
     pub id: StreamId,
 }
 
@@ -53,7 +55,7 @@ impl<'k> Sent<'k> {
         Message { producer: self.producer.to_vec(), name: self.name.to_vec() }
     }
 
-    /// Whether the names fit into the keys of elements.
+    /// Returns whether the producer and message names are short enough to fit in an element key.
     pub fn fits(self) -> bool {
         self.producer.len() + self.name.len() <= LONGEST_MESSAGE
     }
@@ -73,7 +75,8 @@ impl<'k> Sent<'k> {
         if by == SentBy::Name { ordered(self.id).to_vec() } else { Vec::new() }
     }
 
-    /// Completes a parsed suffix with the value of its element. `None` if that is malformed.
+    /// Completes a message parsed from a key suffix using the element's value. Returns `None` if
+    /// the value is malformed.
     pub fn with_value(self, by: SentBy, value: &[u8]) -> Option<Sent<'k>> {
         match by {
             SentBy::Name => Some(Sent { id: read_ordered(value)?, ..self }),
@@ -81,7 +84,7 @@ impl<'k> Sent<'k> {
         }
     }
 
-    /// `None` if it is not the suffix of a message.
+    /// Parses a key suffix from one of the message indexes. Returns `None` for any other suffix.
     pub fn parse(suffix: &'k [u8]) -> Option<(SentBy, Sent<'k>)> {
         let (kind, rest) = suffix.split_first()?;
         let by = SentBy::ALL.into_iter().find(|by| *by as u8 == *kind)?;
@@ -98,22 +101,23 @@ impl<'k> Sent<'k> {
         Some((by, Sent { epoch: u64::from_be_bytes(*epoch), producer, name: rest, id }))
     }
 
-    /// The messages of earlier epochs, and those before the id `oldest`.
+    /// Returns the key range of expired messages: those from earlier epochs and those with IDs
+    /// below `oldest`.
     pub fn outdated(epoch: u64, oldest: StreamId) -> Suffixes {
         (SentBy::Age.prefix(0), Sent::current(epoch, oldest).0)
     }
 
-    /// All other messages.
+    /// Returns the key range of unexpired messages: those in `epoch` with IDs of at least `oldest`.
     pub fn current(epoch: u64, oldest: StreamId) -> Suffixes {
         from_id(SentBy::Age.prefix(epoch), oldest)
     }
 
-    /// The messages of a producer from the id `oldest` on.
+    /// Returns the key range of one producer's messages with IDs of at least `oldest`.
     pub fn of_producer(epoch: u64, producer: &[u8], oldest: StreamId) -> Suffixes {
         from_id([SentBy::Producer.prefix(epoch), sized(producer)].concat(), oldest)
     }
 
-    /// The messages of an epoch, one producer after the other.
+    /// Returns the key range of all messages in `epoch`, grouped by producer.
     pub fn of_all_producers(epoch: u64) -> Suffixes {
         (SentBy::Producer.prefix(epoch), behind(SentBy::Producer.prefix(epoch)))
     }
@@ -127,7 +131,7 @@ fn from_id(prefix: Vec<u8>, id: StreamId) -> Suffixes {
     ([&prefix[..], &ordered(id)].concat(), behind(prefix))
 }
 
-/// The first suffix behind all that have this prefix.
+/// Returns the smallest key suffix that sorts after everything starting with `prefix`.
 fn behind(mut prefix: Vec<u8>) -> Vec<u8> {
     while let Some(last) = prefix.pop() {
         if let Some(next) = last.checked_add(1) {

@@ -1,4 +1,4 @@
-//! Checks that the [elements](super::elements) of a large stream agree with each other.
+//! Checks that the [elements](super::elements) of a large stream are mutually consistent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,25 +8,26 @@ use crate::elements::{Balance, Contradiction, require};
 
 const MALFORMED: Contradiction = "it has a malformed element";
 
-/// What is known of the elements so far. They are added in the order of their keys.
+/// Running totals for checking a large stream's consistency. Elements must be added in key order.
 #[derive(Default)]
 pub(crate) struct StreamTally {
-    /// The numbers of entries and blocks, as the state has them.
+    /// The entry and block counts recorded in the stream's state element.
     state: Option<(usize, usize)>,
     entries: usize,
     blocks: usize,
     last_id: Option<StreamId>,
-    /// The pieces of the last block so far.
+    /// The current block, assembled from the pieces seen so far.
     block: Option<Block<'static>>,
-    /// The generation of each group, and whether its pending entries have deliveries.
+    /// Each group's generation, and whether it indexes its pending entries by delivery time.
     groups: BTreeMap<Vec<u8>, (u64, bool)>,
-    /// The counters of consumers against their pending entries.
+    /// Compares each consumer's pending count with its actual pending entries.
     owners: Balance,
-    /// Pending entries against their deliveries.
+    /// Compares the pending entries with the delivery time index.
     deliveries: Balance,
-    /// Messages of producers against their two indexes.
+    /// Compares the idempotent producers' messages with their two secondary indexes.
     messages: Balance,
-    /// The names and generations of pending lists that have neither a group nor a note of removal.
+    /// The names and generations of orphaned pending lists, which have neither a group nor a
+    /// tombstone.
     unowned: BTreeSet<(Vec<u8>, u64)>,
 }
 
@@ -95,7 +96,7 @@ impl StreamTally {
         require(self.block.as_ref().is_none_or(|block| block.count() > 0), "it has an empty block")
     }
 
-    /// Whether the list belongs to a group that exists.
+    /// Returns whether the pending list belongs to the current generation of an existing group.
     fn is_current(&self, list: PendingList<'_>) -> bool {
         self.groups.get(list.group).is_some_and(|(generation, _)| *generation == list.generation)
     }

@@ -1,4 +1,5 @@
-//! Tests of streams: bytes and numbers as Redis has them, and a model with random operations.
+//! Tests streams against encodings and counts recorded from Redis, and against a model using random
+//! operations.
 
 use proptest::prelude::*;
 
@@ -20,7 +21,7 @@ fn stored(stream: &Stream<'static>) -> Vec<u8> {
     bytes
 }
 
-/// The listpack is from `DUMP` of Redis after the same commands.
+/// The expected listpack is taken from Redis's `DUMP` output after the same commands.
 #[test]
 fn blocks_have_the_bytes_of_redis() {
     let mut stream = Stream::default();
@@ -41,7 +42,7 @@ fn blocks_have_the_bytes_of_redis() {
     assert_eq!(fields(&stream.last().unwrap()), [b"x", b"y"]);
 }
 
-/// The numbers are those of Redis for 300 entries.
+/// The expected block and trim counts were recorded from Redis for streams of 300 entries.
 #[test]
 fn blocks_end_where_redis_ends_them() {
     for (length, blocks, trimmed) in

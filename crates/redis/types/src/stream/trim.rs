@@ -15,13 +15,13 @@ pub struct Trim {
 }
 
 impl Trim {
-    /// Whether this removes nothing from any stream with `count` entries.
+    /// Returns whether this trim is guaranteed to remove nothing from a stream of `count` entries.
     pub fn keeps_all_of(self, count: usize) -> bool {
         matches!(self.threshold, Threshold::Length(length) if count <= length)
     }
 
-    /// Whether this is certain not to remove the whole first block of a stream with `count`
-    /// entries. The block may have got more entries since its summary was made.
+    /// Returns whether this trim is guaranteed to keep part of the first block of a stream with
+    /// `count` entries. This holds even if the block has grown since `first` was computed.
     pub fn keeps_block(self, first: BlockSummary, count: usize) -> bool {
         match self.threshold {
             Threshold::Length(length) => count.saturating_sub(first.count) < length,
@@ -29,8 +29,8 @@ impl Trim {
         }
     }
 
-    /// Whether exact trimming keeps an entry of a piece. `remaining` counts the entries from this
-    /// piece on, and afterwards those from the next one on.
+    /// Returns whether exact trimming keeps any entry of `piece`. `remaining` is the number of
+    /// entries in this and all later pieces, and is reduced by this piece's count.
     pub fn keeps_entry_of(self, piece: &Block<'_>, remaining: &mut usize) -> bool {
         *remaining = remaining.saturating_sub(piece.count());
         match self.threshold {
@@ -40,28 +40,28 @@ impl Trim {
     }
 }
 
-/// What remains.
+/// Specifies which entries survive when a stream is trimmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Threshold {
-    /// `MAXLEN`: the newest entries, so many.
+    /// `MAXLEN`: keeps this many of the newest entries.
     Length(usize),
-    /// `MINID`: the entries from this id on.
+    /// `MINID`: keeps the entries with this ID or a higher one.
     Id(StreamId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precision {
-    /// `=`
+    /// `=`: trims exactly to the threshold.
     Exact,
-    /// `~`: removes whole blocks only, with at most `limit` entries in all.
+    /// `~`: removes only whole blocks, and at most `limit` entries in total.
     Blocks { limit: Option<usize> },
 }
 
-/// Decides for each block, beginning with the oldest, whether trimming removes it as a whole.
+/// A trim in progress, which decides for each block, oldest first, whether to remove it entirely.
 #[derive(Clone, Copy, Debug)]
 pub struct Trimming {
     trim: Trim,
-    /// Number of entries in the blocks that are removed, and in the others.
+    /// Number of entries in the blocks removed so far.
     removed: usize,
     remaining: usize,
 }
@@ -71,7 +71,7 @@ impl Trimming {
         Trimming { trim, removed: 0, remaining: stream.count() }
     }
 
-    /// Whether the next block is removed.
+    /// Returns whether the next block should be removed entirely, and updates the counts if so.
     fn removes(&mut self, block: &BlockSummary) -> bool {
         let entries = block.count;
         let rest = self.remaining.saturating_sub(entries);
@@ -93,14 +93,14 @@ impl Trimming {
 }
 
 impl Stream<'_> {
-    /// Removes entries, and returns how many.
+    /// Trims the stream and returns the number of entries removed.
     pub fn trim(&mut self, trim: Trim) -> usize {
         let trimming = Trimming::new(trim, self);
         self.continue_trimming(trimming)
     }
 
-    /// Trims the stream after `trimming` has removed its first blocks. Returns the number of all
-    /// removed entries.
+    /// Completes a trim that may already have removed some leading blocks. Returns the total number
+    /// of entries removed.
     pub fn continue_trimming(&mut self, mut trimming: Trimming) -> usize {
         while self.trim_whole_block(&mut trimming) {}
         let Trimming { trim, mut removed, remaining } = trimming;
@@ -110,7 +110,7 @@ impl Stream<'_> {
         removed
     }
 
-    /// Removes the first block if `trimming` removes it as a whole, and returns whether it did.
+    /// Removes the first block if the trim covers all of it, and returns whether it was removed.
     pub fn trim_whole_block(&mut self, trimming: &mut Trimming) -> bool {
         let removed = self.block_after(StreamId::MIN).filter(|block| trimming.removes(block));
         let Some(block) = removed else { return false };

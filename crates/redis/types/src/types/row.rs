@@ -1,4 +1,5 @@
-//! A row of the table of types: the names of a type, and its functions on stored bytes.
+//! One entry in the table of types: a type's metadata and its functions for working on stored
+//! bytes.
 
 use super::value_type::{ModuleType, ValueType};
 use super::{Collection, Division, Exchange, expiring_hash};
@@ -7,26 +8,27 @@ use crate::module::{DataType, Loader};
 use crate::rdb::{self, ModuleField, ModuleReader, Object};
 use crate::validity::{Defect, require};
 
-/// What tools know of a type.
+/// Descriptive metadata about a value type, for use by commands and tools.
 #[derive(Clone, Copy, Debug)]
 pub struct TypeInfo {
     pub number: u8,
-    /// The reply of `TYPE`. That of a module type also names it in RDB files, so it has 9 characters:
-    /// letters, digits, `-` and `_`.
+    /// The name that `TYPE` returns. A module type's name also identifies it in RDB files, so it
+    /// must be exactly 9 characters from letters, digits, `-` and `_`.
     pub name: &'static str,
     pub length: Option<Length>,
-    /// A command that takes only the key, and whose reply the console shows for a module type.
+    /// A command that takes only the key and whose reply the console displays as the summary of a
+    /// module-type value.
     pub summary_command: Option<&'static str>,
-    /// The reply of `OBJECT ENCODING`, unless the value is a small collection or string.
+    /// The encoding that `OBJECT ENCODING` reports, except for small collections and strings.
     pub encoding: &'static str,
 }
 
-/// How clients measure a value.
+/// The command with which clients query the length of a value of this type.
 #[derive(Clone, Copy, Debug)]
 pub struct Length {
-    /// It takes only the key, and replies a number.
+    /// The name of a command that takes only the key and returns the length, such as `LLEN`.
     pub command: &'static str,
-    /// What it counts, in the plural.
+    /// The plural noun for what the length counts, such as "items" or "bytes".
     pub unit: &'static str,
 }
 
@@ -60,7 +62,7 @@ pub(super) enum Functions {
     Module(ModuleFunctions),
 }
 
-/// The functions of [`Exchange`], on packed bytes.
+/// Type-erased versions of the [`Exchange`] methods, which operate on packed bytes.
 pub(super) struct CollectionFunctions {
     pub encoding: fn(&[u8]) -> Option<&'static str>,
     pub admit: fn(Vec<u8>) -> Result<Vec<u8>, Defect>,
@@ -75,12 +77,12 @@ type Gather = fn(&mut dyn Iterator<Item = Element>, Option<CompactEncoding>) -> 
 
 type Normalize = fn(&[u8]) -> Option<(Vec<u8>, usize)>;
 
-/// The functions of [`DataType`], on an encoded state.
+/// Type-erased versions of the [`DataType`] methods, which operate on an encoded state.
 pub(crate) struct ModuleFunctions {
-    /// The name and the version in RDB files.
+    /// The module type ID in RDB files, which encodes the type's name and version.
     pub rdb_id: u64,
     pub body_length: fn(&[u8]) -> Option<usize>,
-    /// Returns a state as the type itself would encode it, and the length of its body.
+    /// Re-encodes a state in its canonical form and returns it with the value's body length.
     pub normalize: Normalize,
     pub read_rdb: fn(&mut ModuleReader<'_, '_>) -> Option<Vec<u8>>,
     pub write_rdb: fn(&[u8]) -> Option<Vec<ModuleField>>,
@@ -134,7 +136,8 @@ impl Row {
     }
 }
 
-/// Whether a collection is stored with these bytes, whatever the deadline of its key.
+/// Returns whether `bytes` is the canonical encoding of `value`, ignoring any embedded key
+/// deadline.
 fn is_canonical<C: Collection>(value: &C, bytes: &[u8]) -> bool {
     let mut again = Vec::with_capacity(bytes.len());
     value.encode(&mut again);

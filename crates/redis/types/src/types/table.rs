@@ -7,8 +7,8 @@ use crate::set::Set;
 use crate::sorted_set::SortedSet;
 use crate::stream::Stream;
 
-/// All types, in the order in which `redis-cli --bigkeys` prints them. The numbers are in the log, and
-/// never change. Those of module types begin at 8.
+/// All value types, in the order in which `redis-cli --bigkeys` prints them. Type numbers are
+/// persisted in the log and must never change. Module types are numbered from 8.
 pub(super) const TYPES: &[Row] = &[
     Row::collection::<List>(TypeInfo::new(1, "list").length("LLEN", "items").encoding("quicklist")),
     Row::collection::<Hash>(

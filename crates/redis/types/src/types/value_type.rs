@@ -1,4 +1,4 @@
-//! The type of a stored value, from the tag of its record.
+//! Determines the type of a stored value from its record's tag.
 //!
 //! ```text
 //!  tag   bit 3       the value is a root, which has elements or chunks
@@ -6,7 +6,8 @@
 //!                    7: a module type, whose number is the first byte of the value
 //! ```
 //!
-//! Strings have number 0, like all values from before there were types.
+//! Strings use type number 0, which is also the tag of every value written before types were
+//! introduced.
 
 use aryavarth::ValueTag;
 
@@ -14,12 +15,12 @@ use super::row::{Functions, ModuleFunctions, Row, TypeInfo};
 use super::table::TYPES;
 use crate::module::DataType;
 
-/// The bit in the tag of a root.
+/// The tag bit that marks a record as the root of a large value.
 const ROOT: u8 = 8;
-/// The tag number which means that the first byte of the value has the number of the type.
+/// The tag value indicating that the actual type number is in the first byte of the value.
 const ESCAPE: u8 = 7;
 
-/// The place in the table for each number.
+/// Maps each type number to its index in the table of types.
 const PLACES: [Option<u8>; 256] = {
     let mut places = [None; 256];
     let mut place = 0;
@@ -32,19 +33,20 @@ const PLACES: [Option<u8>; 256] = {
     places
 };
 
-/// Whether a value with this tag is the root of a large value.
+/// Returns whether a record with this tag is the root of a large value.
 #[inline]
 pub const fn is_root(tag: ValueTag) -> bool {
     tag.number() & ROOT != 0
 }
 
-/// Whether a value with this tag has a module type, which may be one of a later release.
+/// Returns whether a record with this tag holds a module type, including one that only a newer
+/// release knows.
 #[inline]
 pub const fn is_module(tag: ValueTag) -> bool {
     tag.number() & !ROOT == ESCAPE
 }
 
-/// The type of a value. A new type needs no variant.
+/// The type of a value. New types are added as module types and do not need their own variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ValueType {
     String,
@@ -56,7 +58,7 @@ pub enum ValueType {
     Module(ModuleType),
 }
 
-/// A [`DataType`] of the table.
+/// Identifies a [`DataType`] that is registered in the table of types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ModuleType(pub(super) u8);
 
@@ -65,7 +67,8 @@ impl ValueType {
         TYPES.iter().map(|row| row.value_type)
     }
 
-    /// The type of a record. Needs only the first byte of `value`. `None` if a later release wrote it.
+    /// Returns the type of a record, or `None` for an unknown type written by a newer release. At
+    /// most the first byte of `value` is needed.
     pub fn of(tag: ValueTag, value: &[u8]) -> Option<ValueType> {
         match is_module(tag) {
             true => ModuleType::numbered(*value.first()?).map(ValueType::Module),
@@ -73,7 +76,7 @@ impl ValueType {
         }
     }
 
-    /// The type with this name, in any case.
+    /// Looks up a type by name, ignoring case.
     pub fn named(name: &[u8]) -> Option<ValueType> {
         ValueType::all().find(|known| known.name().as_bytes().eq_ignore_ascii_case(name))
     }
@@ -91,7 +94,7 @@ impl ValueType {
         }
     }
 
-    /// All module types have the same tag.
+    /// Returns the tag for a single-record value of this type. All module types share one tag.
     #[inline]
     pub const fn tag(self) -> ValueTag {
         ValueTag::new(if matches!(self, ValueType::Module(_)) { ESCAPE } else { self.number() })
@@ -102,12 +105,13 @@ impl ValueType {
         ValueTag::new(self.tag().number() | ROOT)
     }
 
-    /// The bytes of a value that [`of`](ValueType::of) needs besides the tag.
+    /// Returns the leading value bytes that [`of`](ValueType::of) needs, in addition to the tag, to
+    /// identify this type.
     pub fn prefix(self) -> Vec<u8> {
         Vec::from_iter(is_module(self.tag()).then_some(self.number()))
     }
 
-    /// The name that `TYPE` replies.
+    /// Returns the type's name as reported by `TYPE`.
     pub fn name(self) -> &'static str {
         self.info().name
     }
@@ -124,7 +128,7 @@ impl ValueType {
 impl ModuleType {
     pub(crate) const FIRST_NUMBER: u8 = ESCAPE + 1;
 
-    /// Does not compile if the table lacks the type.
+    /// Returns the module type for `T`. Fails to compile if `T` is not in the table of types.
     pub const fn of<T: DataType>() -> ModuleType {
         const { assert!(PLACES[T::INFO.number as usize].is_some(), "add a row to types/table.rs") };
         ModuleType(T::INFO.number)

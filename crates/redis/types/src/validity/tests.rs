@@ -13,7 +13,8 @@ fn stored_stream(last_id: u64, block: &[u8]) -> Vec<u8> {
     [&header[..], listpack::EMPTY, &numbers(&[5, 0]), block].concat()
 }
 
-/// Returns a listpack of the words of `items`. A word that begins with `'` is stored as a text.
+/// Builds a listpack from the space-separated `items`. A leading `'` forces an item to be stored as
+/// a string.
 fn block(items: &str) -> Vec<u8> {
     let mut pack = listpack::empty();
     let items = items.split(' ').map(|word| match word.strip_prefix('\'') {
@@ -24,7 +25,7 @@ fn block(items: &str) -> Vec<u8> {
     pack
 }
 
-/// Asserts that all formats accept a stored value, and returns it as they have read it.
+/// Asserts that a stored value round-trips through every format, and returns it in decoded form.
 fn read_back(value_type: ValueType, stored: &[u8]) -> Object {
     let object = types::unpack(value_type.tag(), stored).unwrap();
     assert_eq!(check(&object), Ok(()));
@@ -52,7 +53,7 @@ fn all_formats_refuse_the_same_values() {
         (Stream, stream(5, "1 0 1 f 0 0 0 0 0 4"), Defect::EntryWithoutFields),
         (Stream, stream(4, "1 0 1 f 0 2 0 0 v 4"), Defect::UnorderedIds),
         (Stream, stream(6, "2 0 1 f 0 2 1 0 v 4 2 0 0 v 4"), Defect::Malformed),
-        // Redis 8.8 refuses a number of entries that is stored as a text.
+        // Redis 8.8 rejects an entry count that is encoded as a string.
         (Stream, stream(5, "'1 0 1 f 0 2 0 0 v 4"), Defect::Malformed),
     ] {
         let tag = value_type.tag();
@@ -97,7 +98,8 @@ fn the_ids_of_deleted_entries_can_be_used_again() {
     }
 }
 
-/// Redis 7.2 writes three bytes behind an item of 16,383 bytes, and Redis 8.8 reads only two.
+/// Redis 7.2 writes a three-byte trailing length after a 16,383-byte item, but Redis 8.8 accepts
+/// only the two-byte form.
 #[test]
 fn a_padded_length_in_a_stream_is_read_but_not_written() {
     let minimal = block(&format!("1 0 1 f 0 2 0 0 {} 4", "v".repeat(16_378)));

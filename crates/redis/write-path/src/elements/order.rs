@@ -1,8 +1,8 @@
-//! The uncommitted records of each collection, in the order of their keys.
+//! An index of each collection's uncommitted records, in key order.
 //!
 //! # Invariants
-//! - Once a collection is sorted, each record that the open batch or a batch in flight changes is either
-//!   in `set` or in `removed`, with its newest change.
+//! - Once a collection has been sorted, every record changed by the open batch or a batch in flight
+//!   appears in either `set` or `removed`, with its newest change.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -14,10 +14,10 @@ use aryavarth_types::elements::CollectionId;
 use super::{ById, KEYSPACE};
 use crate::{BatchId, BatchNumber, InFlight, State};
 
-/// Number of collections for which an empty order has room.
+/// Number of collections for which the index retains capacity when it is cleared.
 const KEPT: usize = 56;
 
-/// A batch, and the number of an operation in it.
+/// Identifies an operation by its batch number and its index within that batch.
 type Place = (BatchNumber, usize);
 type Keys = BTreeMap<Box<[u8]>, Change>;
 
@@ -27,20 +27,21 @@ pub(super) struct RecordOrder(ById<Collection>);
 #[derive(Debug, Default)]
 struct Collection {
     set: Keys,
-    /// Apart from `set`, so that a search need not pass all that was popped from a queue.
+    /// Removed records. They are kept separate from `set`, so that a search need not skip
+    /// everything that was popped from a queue.
     removed: Keys,
-    /// All operations on the collection, the oldest one first.
+    /// The positions of all uncommitted operations on the collection, oldest first.
     places: VecDeque<Place>,
-    /// Number of the first `places` that `set` and `removed` reflect.
+    /// Number of leading entries of `places` that have been merged into `set` and `removed`.
     sorted: usize,
-    /// No record in `set` has more elements.
+    /// Upper bound on the number of elements in any record in `set`.
     widest: u64,
 }
 
 #[derive(Debug)]
 struct Change {
     place: Place,
-    /// A version of the store, and the number of elements that the record has in it.
+    /// Caches a store version and the number of elements that the record contains in that version.
     stored: Cell<Option<(u64, u8)>>,
 }
 
@@ -60,7 +61,7 @@ impl Collection {
     }
 }
 
-/// The batches in flight, and the open one.
+/// A view of the batches in flight and the open batch, for looking up operations.
 #[derive(Clone, Copy)]
 pub(super) struct Batches<'b>(pub &'b VecDeque<InFlight>, pub &'b WriteBatch);
 
@@ -74,7 +75,8 @@ impl<'b> Batches<'b> {
 }
 
 impl RecordOrder {
-    /// Adds a change of the newest batch. It may have replaced one at the same place.
+    /// Adds a change from the newest batch, which may have replaced an earlier operation at the
+    /// same position.
     pub fn add(&mut self, place: Place, key: &[u8], effect: Effect<'_>) {
         let Some(id) = CollectionId::of_element(key) else { return };
         let collection = self.0.entry(id).or_default();
@@ -84,13 +86,14 @@ impl RecordOrder {
         } else if collection.places.get(collection.sorted).is_none_or(|first| place < *first)
             && (effect == Effect::Remove || !collection.removed.is_empty())
         {
-            // A removal may have replaced a value, or the other way around.
+            // Reindex the record, because a removal may have replaced a value, or vice versa.
             collection.insert(place, key, effect);
         }
     }
 
-    /// Sorts the latest changes of a collection. Most collections are not read again before these are
-    /// committed. Returns whether it has any changes.
+    /// Merges a collection's latest changes into its sorted maps, and returns whether it has any
+    /// changes. This is done lazily because most collections are not read again before their
+    /// changes commit.
     pub fn sort(&mut self, id: CollectionId, batches: Batches<'_>) -> bool {
         let Some(collection) = self.0.get_mut(&id) else { return false };
         while let Some(&place) = collection.places.get(collection.sorted) {
@@ -101,7 +104,7 @@ impl RecordOrder {
         true
     }
 
-    /// Keeps the memory of a small table for the next batch.
+    /// Clears the index, retaining a small capacity for the next batch.
     pub fn clear(&mut self) {
         self.0.clear();
         self.0.shrink_to(KEPT);
@@ -141,31 +144,32 @@ impl RecordOrder {
     }
 }
 
-/// The uncommitted records of one collection. A range excludes its second key, which must not be
-/// less than the first.
+/// A view of one collection's uncommitted records. Key ranges are half-open, and their end must not
+/// be less than their start.
 #[derive(Clone, Copy)]
 pub struct ChangedRecords<'s> {
     state: &'s State,
     collection: &'s Collection,
 }
 
-/// The newest change of a record.
+/// The newest uncommitted change to one record of a collection.
 #[derive(Clone, Copy, Debug)]
 pub struct ChangedRecord<'s> {
     pub key: &'s [u8],
-    /// Empty after a removal.
+    /// The record's new value, which is empty if it was removed.
     pub value: &'s [u8],
     pub is_block: bool,
-    /// Number of its elements.
+    /// Number of elements in the record.
     pub elements: u64,
     change: &'s Change,
 }
 
 impl ChangedRecord<'_> {
-    /// Number of elements that the record has in a version of the store. Caches the result of `count`.
+    /// Returns how many elements this record contains in the given store version, calling `count`
+    /// unless the answer is cached.
     ///
     /// # Errors
-    /// That of `count`.
+    /// Returns any error from `count`.
     pub fn stored<E>(
         &self,
         version: u64,
@@ -194,7 +198,7 @@ impl<'s> ChangedRecords<'s> {
         ChangedRecord { key, value, is_block, elements: elements(effect), change }
     }
 
-    /// The newest batch that changes the collection.
+    /// Returns the newest batch that changes the collection.
     pub fn newest(self) -> Option<BatchId> {
         self.collection.places.back().map(|(number, _)| self.state.id(*number))
     }
@@ -207,12 +211,12 @@ impl<'s> ChangedRecords<'s> {
         self.collection.removed.contains_key(key)
     }
 
-    /// Whether the record is set or removed.
+    /// Returns whether the record has an uncommitted write or removal.
     pub fn contains(self, key: &[u8]) -> bool {
         self.collection.set.contains_key(key) || self.is_removed(key)
     }
 
-    /// Of the records that are set, the one with the greatest key that is at most `key`.
+    /// Returns the written record with the greatest key that is less than or equal to `key`.
     pub fn floor(self, key: &[u8]) -> Option<ChangedRecord<'s>> {
         let last = self.collection.set.range::<[u8], _>((Unbounded, Included(key))).next_back();
         last.map(|(_, change)| self.record(change))
@@ -240,12 +244,14 @@ impl<'s> ChangedRecords<'s> {
         keys.range::<[u8], _>((Included(from), Excluded(to))).map(move |(_, it)| self.record(it))
     }
 
-    /// Number of lots for a random choice. Each element of the records has exactly one of them.
+    /// Returns the number of indexes to draw from when sampling an element at random. Each
+    /// uncommitted element has exactly one index, and some indexes are unused.
     pub fn lots(self) -> u64 {
         self.collection.places.len() as u64 * self.collection.widest
     }
 
-    /// The record with the element that has this lot, and the number of the element in it.
+    /// Returns the record and the element position for the sample index `lot`, or `None` if that
+    /// index is unused.
     pub fn with_lot(self, lot: u64) -> Option<(ChangedRecord<'s>, usize)> {
         let Collection { set, places, widest, .. } = self.collection;
         let place = *places.get(lot.checked_div(*widest)? as usize)?;

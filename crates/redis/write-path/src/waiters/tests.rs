@@ -1,11 +1,11 @@
-//! Which waiting commands are served, and in which order.
+//! Tests for which blocked commands are served, and in what order.
 
 use super::*;
 
 const DATABASE: KeyspaceNumber = KeyspaceNumber::DEFAULT;
 const OTHER: KeyspaceNumber = KeyspaceNumber(1);
 
-/// Makes a new client wait for keys, each of one byte.
+/// Blocks a new client on `keys`, treating each byte as a separate key.
 fn join(waiters: &mut Waiters, keys: &str, awaited: Awaited) -> Arc<Waiter> {
     let waiter = Arc::new(Waiter {
         arrival: waiters.arrive(),
@@ -29,7 +29,8 @@ fn pending(name: &str) -> Awaited {
     Awaited::Pending(name.as_bytes().into())
 }
 
-/// The arrivals in the line of the next written key.
+/// Serves the next written key, and returns it with the sequence numbers of the commands that would
+/// be rerun.
 fn serve(waiters: &mut Waiters, found: Option<ValueType>) -> Option<(String, Vec<Arrival>)> {
     let mut written = waiters.take_written()?;
     let mut served = Vec::new();
@@ -130,7 +131,7 @@ fn an_interrupted_line_continues_where_it_was_and_others_wait_for_it() {
     assert!(!waiters.has_written() && waiters.are_interrupted());
     let preceded = [Some(&b"a"[..]), Some(b"b"), Some(b"c"), None];
     assert_eq!(preceded.map(|key| waiters.precede(DATABASE, key)), [true, true, false, true]);
-    // A job writes the key again.
+    // A background job writes the key again.
     waiters.touched(DATABASE, b"a", Change::Any);
     waiters.resume();
     assert_eq!(serve(&mut waiters, list), Some(("a".into(), vec![all[1].arrival])));

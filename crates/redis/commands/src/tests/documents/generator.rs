@@ -1,4 +1,4 @@
-//! Random documents, and commands whose paths mostly exist.
+//! Generates random JSON documents, and random commands whose paths usually exist in them.
 
 use aryavarth_jsonpath::{Value, parse, to_text};
 
@@ -27,7 +27,7 @@ const STEPS: &[&str] = &[
 pub struct Generator(pub fastrand::Rng);
 
 impl Generator {
-    /// A value of about this length.
+    /// Generates a random JSON value of roughly `length` bytes.
     pub fn value(&mut self, length: usize) -> String {
         if length < 12 {
             return self.pick(SCALARS).to_owned();
@@ -52,7 +52,8 @@ impl Generator {
         if kind < 4 { format!("[{children}]") } else { format!("{{{children}}}") }
     }
 
-    /// The words without the first key. `KEY` stands for another one.
+    /// Generates a random command for `document`, omitting its first key argument. Any further key
+    /// appears as the placeholder `KEY`.
     pub fn command(&mut self, document: &str) -> Vec<String> {
         let root = parse(document.as_bytes()).unwrap();
         let (path, target) = self.path(&root);

@@ -23,7 +23,8 @@ pub fn show_count(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandRes
     }
     let keyspace = cx.keyspace();
     let own = scope.own_keys(keyspace)?;
-    // A transaction without an attempt cannot wait on another thread.
+    // A transaction can move to another thread only during an attempt, when it can still be
+    // restarted.
     let can_move = cx.mode == Mode::Single || cx.access.attempt.is_running();
     let needs_disk = can_move && keyspace.len_needs_disk();
     if !cx.sees_uncommitted() && !needs_disk {
@@ -39,7 +40,8 @@ pub fn show_count(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandRes
             Ok(())
         });
     }
-    // Batches may be applied meanwhile. That changes only which of these keys the store has.
+    // Batches may be applied concurrently, but that only affects the uncommitted keys, which are
+    // counted separately.
     let keys = uncommitted_keys(cx);
     let mut count = keyspace.len_without(keys.iter().map(Vec::as_slice))?;
     for key in &keys {
@@ -49,8 +51,8 @@ pub fn show_count(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandRes
     Ok(())
 }
 
-/// Counts in a cluster. There is no count for each shard, so all keys are scanned, unless the
-/// scope is the whole store.
+/// Replies with the number of keys in the shards of `scope`. There are no per-shard counters, so
+/// this scans all keys unless the scope covers the whole store.
 fn count_shards(cx: &mut Context<'_, '_>, scope: Scope, reply: &mut Reply<'_>) -> CommandResult {
     let view = View::of(cx);
     let asker = Asker::of(cx);
@@ -76,8 +78,8 @@ fn count_shards(cx: &mut Context<'_, '_>, scope: Scope, reply: &mut Reply<'_>) -
     })
 }
 
-/// The keys of all uncommitted writes to its database, each once. The reply then waits for these
-/// writes.
+/// Returns the distinct keys with uncommitted writes in the command's database. The reply is then
+/// held until those writes commit.
 pub(super) fn uncommitted_keys(cx: &mut Context<'_, '_>) -> HashSet<Vec<u8>> {
     let mut keys = HashSet::new();
     cx.each_uncommitted(|operation| {
@@ -88,23 +90,25 @@ pub(super) fn uncommitted_keys(cx: &mut Context<'_, '_>) -> HashSet<Vec<u8>> {
     keys
 }
 
-/// The keys of a database, as `INFO` reports them.
+/// Key statistics for one database, as reported by `INFO`.
 pub struct KeyCounts {
     pub database: Database,
     pub keys: u64,
     /// Estimated number of keys with a deadline.
     pub expiring: u64,
-    /// Their estimated average time to live, in milliseconds.
+    /// Estimated average time to live of the keys that expire, in milliseconds.
     pub average_ttl: u64,
 }
 
-/// Whether a count of keys verifies blind writes.
+/// Whether a key count first verifies blind writes, which update the index without reading the
+/// record that they replace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Accuracy {
-    /// The count misses each key whose index entry an unverified blind write has displaced.
+    /// A fast count that misses any key whose index entry was displaced by an unverified blind
+    /// write.
     #[default]
     Estimated,
-    /// The count may read much of the log, so it must not run on a worker.
+    /// An exact count. It may read much of the log, so it must not run on a worker thread.
     Exact,
 }
 
@@ -124,11 +128,11 @@ pub fn key_count(data: &Data, database: Database, accuracy: Accuracy) -> u64 {
     if records == 0 {
         return 0;
     }
-    // The server's own keys are left out, unless the store cannot be asked for them.
+    // Exclude the server's reserved keys, unless they cannot be read.
     records.saturating_sub(Scope::held(data).own_keys(keyspace).unwrap_or(0))
 }
 
-/// Returns the [`key_count`] and the deadlines of each database that has keys.
+/// Returns the [`key_count`] and expiration statistics of each non-empty database.
 pub fn key_counts(data: &Data, accuracy: Accuracy) -> Vec<KeyCounts> {
     let counts = data.databases.all().filter_map(|database| {
         let keys = key_count(data, database, accuracy);
@@ -140,7 +144,7 @@ pub fn key_counts(data: &Data, accuracy: Accuracy) -> Vec<KeyCounts> {
     counts.collect()
 }
 
-/// Replies with what `show` makes of the exact counts in the command's scope. Scans all keys.
+/// Scans all keys in the command's scope, and calls `show` to write the exact counts to the reply.
 pub fn show_key_counts(
     cx: &mut Context<'_, '_>,
     reply: &mut Reply<'_>,
@@ -178,13 +182,14 @@ pub fn show_key_counts(
     })
 }
 
-/// Whether [`key_counts`] samples keys for their deadlines, which may wait for the disk.
+/// Returns whether [`key_counts`] samples keys for their expiration times, which may block on the
+/// disk.
 pub fn samples_deadlines(data: &Data) -> bool {
     data.store.may_expire()
 }
 
-/// How many of the `keys` of a keyspace expire, and in how many milliseconds on average. Follows
-/// from the first keys in the order of their hashes, as there is no count.
+/// Estimates how many of a keyspace's `keys` expire, and their average time to live in
+/// milliseconds. No counter tracks this, so it samples the first keys in hash order.
 fn expiring(data: &Data, keyspace: &Keyspace, keys: u64) -> (u64, u64) {
     const SAMPLE: usize = 1000;
     if !samples_deadlines(data) {
@@ -199,7 +204,7 @@ fn expiring(data: &Data, keyspace: &Keyspace, keys: u64) -> (u64, u64) {
     });
     let expires = match next {
         Ok(Some(_)) => (found as f64 / SAMPLE as f64 * keys as f64) as u64,
-        // These were all keys.
+        // The sample covered all keys, so there is no need to extrapolate.
         _ => found,
     };
     (expires.min(keys), total.checked_div(found).unwrap_or(0))

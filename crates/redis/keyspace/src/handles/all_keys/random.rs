@@ -1,4 +1,4 @@
-//! Draws a key of a database. All keys have the same chance.
+//! Selects a key from a database uniformly at random.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -14,14 +14,15 @@ use crate::handles::uncommitted::View;
 use crate::random::random;
 use crate::scope::Scope;
 
-/// Random picks that may turn out to be expired or removed, before all keys are scanned for one.
+/// Number of random picks that may hit expired or removed keys before falling back to a full scan.
 const TRIES: usize = 100;
 
-/// Replies with a random key; with null only if there is no key. Uncommitted keys are returned only if there
-/// are no others.
+/// Replies with a random key, or with null if there are no keys. An uncommitted key is returned
+/// only if there are no others.
 pub fn show_random(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
     let scope = cx.scope()?;
-    // A retry would draw another key and miss again, so another thread runs the command.
+    // Restarting after a cache miss would pick a different key and miss again, so run the command
+    // on another thread.
     if cx.is_spread() || cx.access.attempt.is_running() {
         let view = View::of(cx);
         let asker = Asker::of(cx);
@@ -61,7 +62,7 @@ pub fn show_random(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandRe
     })
 }
 
-/// A random committed key.
+/// Returns a random committed key within `scope`.
 fn committed_key(
     data: &Data,
     asker: &Asker,
@@ -77,7 +78,7 @@ fn committed_key(
     first_key(data, asker, scope, &HashSet::new())
 }
 
-/// The first key of a scan that is not in `removed`.
+/// Scans for the first key that is within `scope` and not in `removed`.
 fn first_key(
     data: &Data,
     asker: &Asker,

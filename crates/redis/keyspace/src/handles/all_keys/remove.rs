@@ -1,15 +1,17 @@
-//! Removes all keys of some databases.
+//! Removes all keys from one or more databases.
 //!
 //! ```text
 //!  lock all keys ─▶ scan ─▶ each queue: batches of removals, as few as possible ─▶ committed
 //!                                                                 ─▶ sweep expired keys
 //! ```
 //!
-//! No other write runs meanwhile. The reply means that the removals are as durable as any write. If
-//! the keys need several batches and the server crashes before the reply, only some of the keys may
-//! be gone. In a cluster, the keys of the shards that this node leads are removed. If it loses the
-//! leadership of one meanwhile, some of its keys may remain, and the reply says so. Keys that a
-//! corrupt record hides remain, too; the reply names the place.
+//! No other write runs concurrently, and once the reply is sent, the removals are as durable as any
+//! other write. The operation is not atomic if it needs several batches: a crash before the reply
+//! may leave some of the keys.
+//!
+//! In a cluster, only the shards that this node leads are emptied. If it loses leadership of one
+//! during the operation, some keys may remain, and the reply says so. Keys hidden by a corrupt
+//! record also remain, in which case the reply gives the record's location.
 
 use std::ops::ControlFlow;
 
@@ -24,17 +26,18 @@ use crate::error::{CommandError, CommandResult};
 use crate::handles::uncommitted::View;
 use crate::scope::Scope;
 
-/// Maximum bytes of records in one batch, as in a cluster.
+/// Maximum size of the records in one batch, in bytes. This matches the limit in a cluster.
 const MAX_BYTES: usize = MAX_CLUSTERED_VALUE as usize;
-/// Additional bytes of a record with a deadline.
+/// Extra bytes that a record needs to store an expiration time.
 const DEADLINE: usize = 8;
 
-/// Removes the keys of these databases from the shards in `led`. The caller has locked all keys.
+/// Removes all keys of `databases` from the shards in `led`. The caller must have locked all keys.
 pub fn remove_all(data: &Data, led: &Led, databases: &[Database]) -> CommandResult {
     remove_led(data, led, databases)?.map_or(Ok(()), |corruption| Err(corruption.into()))
 }
 
-/// Removes all keys of these databases. Returns the first corrupt record, which may hide keys.
+/// Removes all keys of `databases` from the shards in `led`. Returns the first corruption error, if
+/// any, because a corrupt record may hide keys.
 pub fn remove_led(
     data: &Data,
     led: &Led,
@@ -46,20 +49,23 @@ pub fn remove_led(
         Ok(())
     })?;
     if data.cluster.is_none() && corruption.is_none() && have_all_keys(data, databases) {
-        // Otherwise the elements of large collections are removed one by one in the background.
+        // No keys remain, so drop all collection elements in one step instead of leaving them to
+        // the background sweep.
         for queue_id in write_queues.queue_ids() {
             write_queues.of(queue_id).lock().clear_summaries();
         }
-        // Both make the removals durable, but a new manifest costs two more syncs.
+        // Either call makes the removals durable, but `clear` writes a new manifest, which costs
+        // two more syncs.
         let elements = data.databases.elements();
         if elements.is_empty() { data.store.sync() } else { elements.clear() }?;
     }
-    // Expired keys count until they are swept.
+    // Sweep now, because expired keys would otherwise still appear in the key count.
     data.store.sweep_expired()?;
     Ok(corruption)
 }
 
-/// Whether all other keyspaces are empty, including those of databases that clients cannot select.
+/// Returns whether all keyspaces outside `databases` are empty, including those of databases that
+/// clients cannot select.
 fn have_all_keys(data: &Data, databases: &[Database]) -> bool {
     let names = databases.iter().map(|database| data.databases.keyspace(*database).name());
     let names: Vec<Option<String>> = names.collect();
@@ -68,8 +74,8 @@ fn have_all_keys(data: &Data, databases: &[Database]) -> bool {
     others.all(|it| it.len == 0 || names.contains(&Some(it.name)))
 }
 
-/// Removes all keys of these databases in the batch of the transaction. They must fit into it, and
-/// belong to its queue.
+/// Removes all keys of `databases` as part of the current transaction. The removals must fit into
+/// its batch and belong to its write queue.
 pub fn remove_in_transaction(cx: &mut Context<'_, '_>, databases: &[Database]) -> CommandResult {
     if cx.data().write_queues.are_several() {
         return Err(CommandError::limit(
@@ -88,8 +94,8 @@ pub fn remove_in_transaction(cx: &mut Context<'_, '_>, databases: &[Database]) -
     Ok(())
 }
 
-/// All keys of the database, as the transaction sees them. Adds the size of their removals to
-/// `bytes`.
+/// Returns all keys of the database as the transaction sees them, and adds the size of their
+/// removal records to `bytes`.
 fn keys_in_transaction(
     cx: &mut Context<'_, '_>,
     bytes: &mut usize,

@@ -1,4 +1,4 @@
-//! Writes something for each key of the shards that this node leads: a removal, or a move.
+//! Applies a write, such as a removal or a move, to every key in the shards that this node leads.
 
 use std::collections::BTreeMap;
 
@@ -11,30 +11,30 @@ use crate::error::{CommandError, CommandResult};
 use crate::handles::copies::LONG_WRITE;
 use crate::scope::Scope;
 
-/// On a full disk, a batch uses at most this part of the reserved space,
+/// On a nearly full disk, one batch uses at most `1 / RESERVED_PART` of the reserved space.
 const RESERVED_PART: u64 = 16;
-/// but at least this many bytes.
+/// Lower bound on the batch size limit on a nearly full disk, in bytes.
 const MIN_BYTES: usize = 4 << 10;
-/// Bytes of a record besides its key and its value, at most.
+/// Maximum overhead of a record in addition to its key and value, in bytes.
 pub(super) const RECORD: usize = 40;
-/// Maximum number of keys of one step of the scan, and their bytes.
+/// Maximum number of keys per scan step. `STEP_BYTES` limits their total length.
 const STEP: usize = 1 << 16;
 const STEP_BYTES: usize = 4 << 20;
-/// Number of copies of a batch that count as memory of clients.
+/// Number of copies of each batch that are charged to the client memory budget.
 const COPIES: usize = 2;
 
-/// The reply if the leadership of a shard was lost meanwhile.
+/// The error returned if this node loses leadership of a shard during the operation.
 const LOST: CommandError = CommandError::text("TRYAGAIN Leadership changed; some keys may remain");
 
 /// The shards that this node leads, with their terms. The holder must have locked all keys.
 #[derive(PartialEq, Eq)]
 pub struct Led {
     scope: Scope,
-    /// Empty on a single server.
+    /// The Raft term of each shard that this node leads. Empty on a standalone server.
     terms: BTreeMap<ShardId, Term>,
 }
 
-/// All shards, for [`Led::with`].
+/// Returns every shard in the `id:first-last` format that [`Led::with`] expects.
 pub fn all_shards(data: &Data) -> Vec<Vec<u8>> {
     shard_slots(data).map(|shard| shard.to_string().into_bytes()).collect()
 }
@@ -45,8 +45,10 @@ fn shard_slots(data: &Data) -> impl Iterator<Item = ShardSlots> + use<> {
 }
 
 impl Led {
+    /// Captures the shards that this node currently leads.
+    ///
     /// # Errors
-    /// If this node may not write one of its shards now.
+    /// Fails if one of them is not writable right now.
     pub fn now(data: &Data) -> Result<Led, CommandError> {
         let scope = Scope::led(data);
         let term = |it: ShardSlots| Some((it.shard, data.cluster.as_ref()?.leased_term(it.shard)?));
@@ -57,8 +59,11 @@ impl Led {
         }
     }
 
+    /// Captures the shards that this node leads, and checks that they include all of `shards`, each
+    /// given as `id:first-last`.
+    ///
     /// # Errors
-    /// As [`now`](Led::now), or if this node does not lead all `shards`. Each has the form `id:first-last`.
+    /// Fails like [`now`](Led::now), or if this node does not lead all of `shards`.
     pub fn with(data: &Data, shards: &[Vec<u8>]) -> Result<Led, CommandError> {
         let led = Led::now(data)?;
         let own = shard_slots(data).filter(|it| led.terms.contains_key(&it.shard));
@@ -67,16 +72,16 @@ impl Led {
         if leads_any && shards.iter().all(|it| own.contains(it)) { Ok(led) } else { Err(LOST) }
     }
 
-    /// Whether no shard that both have has had another term in between.
+    /// Returns whether every shard that also appears in `earlier` is still in the same term.
     pub fn has_terms_of(&self, earlier: &Led) -> bool {
         self.terms.iter().all(|(shard, term)| earlier.terms.get(shard).is_none_or(|it| it == term))
     }
 
-    /// Commits what `write` adds to a batch for each key, with at most `most` bytes at a time. Returns the first
-    /// corrupt record, which may hide keys.
+    /// Calls `write` for each key, and commits the resulting operations at most `most` bytes at a
+    /// time. Returns the first corruption error, if any, because a corrupt record may hide keys.
     ///
     /// # Errors
-    /// That of `write` or of a batch, or if a leadership has changed.
+    /// Fails if `write` or a batch fails, or if the leadership of a shard changes.
     pub fn rewrite(
         &self,
         data: &Data,
@@ -108,7 +113,8 @@ impl Led {
                         keys.push(entry.key.to_vec());
                     }
                 })?;
-                // Aims at half of the limit, so that few steps are repeated.
+                // Size the next step for half the byte limit, so that few steps exceed it and have
+                // to be repeated.
                 step = (step * (STEP_BYTES / 2) / length.max(1)).clamp(1, STEP);
                 if !fits(length) {
                     continue;
@@ -160,7 +166,8 @@ impl Led {
     }
 }
 
-/// Maximum bytes that are written at once. On a nearly full disk, compaction must free space before the next ones.
+/// Returns the maximum number of bytes to write per batch. On a nearly full disk, batches are kept
+/// small so that compaction can free space between them.
 fn room(store: &KvStore) -> usize {
     // Compaction moves the tombstones of a replicated entry as a whole. If the batches may fill the
     // disk, each of them must therefore fit into the reserve, including the first ones.

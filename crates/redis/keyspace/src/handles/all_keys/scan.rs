@@ -1,4 +1,5 @@
-//! Lists the keys of a database: all that match a pattern, or a page of them.
+//! Lists the keys of a database, either all that match a pattern (`KEYS`) or one page at a time
+//! (`SCAN`).
 
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -17,15 +18,15 @@ use crate::handles::context::Mode;
 use crate::handles::uncommitted::View;
 use crate::scope::Scope;
 
-/// Number of bits of a cursor that are the position. Its mark takes 16 more, so a cursor fits
-/// into a double, as in JavaScript and Lua.
+/// Number of cursor bits that hold the scan position. With its 16-bit tag, a cursor still fits
+/// exactly into a double, which is how JavaScript and Lua store numbers.
 pub const POSITION_BITS: u32 = 36;
-/// The highest `COUNT` that the worker serves itself; above it, a job does.
+/// The largest `COUNT` that a worker serves itself. Larger scans run as background jobs.
 const AT_ONCE: usize = 1000;
-/// A call reads at most this many further keys for each one that it is asked for, to fill its page.
+/// Maximum number of extra keys that `SCAN` reads per requested key in order to fill its page.
 const SPARE_READS: usize = 9;
-/// In a store with more keys, a job serves every call: each sorts one table of the index, 1/4096 of
-/// all keys.
+/// Key count above which every `SCAN` runs as a background job, because each call sorts one index
+/// table, which holds 1/4096 of all keys.
 const LARGE_STORE: u64 = 1 << 24;
 
 /// Replies with all keys that match a pattern, from a snapshot if possible.
@@ -36,7 +37,7 @@ pub fn show_matching(
 ) -> CommandResult {
     let scope = cx.scope_of_pattern(pattern)?;
     if let Prefix::Exact(key) = glob::prefix(pattern) {
-        // One lookup rather than one of every key.
+        // A pattern without wildcards needs only a single lookup instead of a full scan.
         cx.turn_to(key);
         let found = scope.has(key) && cx.exists(key)?;
         reply.array(usize::from(found));
@@ -59,7 +60,8 @@ pub fn show_matching(
                 found.add().bulk(key);
             }
         };
-        // A transaction needs no snapshot: it keeps other writers out. A snapshot lists hidden keys.
+        // A transaction needs no snapshot because it excludes other writers. A snapshot is also
+        // unsuitable when expired keys must be hidden, because it would list them.
         let wants_snapshot = asker.mode == Mode::Single && asker.hidden_until.is_none();
         let is_complete = wants_snapshot && each_key_of_snapshot(data, &asker, add)?;
         if !is_complete {
@@ -77,7 +79,8 @@ pub fn show_matching(
     })
 }
 
-/// Moves a script or a transaction off its worker, if it would compare too many keys there.
+/// Moves a script or transaction off its worker thread if matching `count` keys would take too long
+/// there.
 fn expect_keys(cx: &mut Context<'_, '_>, matches: &Matches, count: u64) -> CommandResult {
     match cx.mode {
         Mode::Single => Ok(()),
@@ -86,30 +89,31 @@ fn expect_keys(cx: &mut Context<'_, '_>, matches: &Matches, count: u64) -> Comma
     }
 }
 
-/// The keys that one call of `SCAN` asks for.
+/// The parameters of one `SCAN` call.
 pub struct Scan {
     pub from: ScanPosition,
     pub count: usize,
     pub pattern: Option<Vec<u8>>,
     pub types: Types,
     pub on_corruption: OnCorruption,
-    /// Added to the number of the next position, to make a cursor of it.
+    /// The value added to the next scan position to form the cursor returned to the client.
     pub cursor_base: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum OnCorruption {
-    /// Leaves out the key. An error has no cursor, so the client could not reach later keys.
+    /// Skip the corrupt key. An error reply carries no cursor, so it would keep the client from
+    /// reaching later keys.
     Skip,
     Fail,
 }
 
-/// The types that `TYPE` selects.
+/// The value types selected by the `TYPE` option of `SCAN`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Types {
     All,
     One(ValueType),
-    /// The name is no type. As in Redis, this is no error.
+    /// The type name is unknown, so no key matches. As in Redis, this is not an error.
     None,
 }
 
@@ -123,7 +127,7 @@ impl Types {
     }
 }
 
-/// Replies with the next cursor and some keys.
+/// Replies to `SCAN` with the next cursor and a page of keys.
 pub fn show_page(
     cx: &mut Context<'_, '_>,
     scope: Scope,
@@ -149,13 +153,14 @@ pub fn show_page(
     })
 }
 
-/// Maximum number of keys that a call reads instead of expired ones, and of those of other nodes' shards.
+/// Returns how many extra keys a `SCAN` call may read to make up for keys that are expired or
+/// belong to other nodes' shards.
 fn spare_reads(data: &Data, asked: &Scan) -> usize {
     let most = asked.count.saturating_mul(SPARE_READS);
     if data.is_sharded() { most } else { most.min(AT_ONCE) }
 }
 
-/// Serves one call. Writes nothing if it fails.
+/// Scans one page of keys and writes it to the reply. Nothing is written on failure.
 fn go_over(
     (data, asker): (&Data, &Asker),
     view: &View,
@@ -172,12 +177,12 @@ fn go_over(
         let shown = view.typed(now).filter(|(key, found)| accept(key, *found));
         shown.for_each(|(key, _)| found.add().bulk(key));
     }
-    // As in Redis, the keys that `MATCH` and `TYPE` reject count for the page.
+    // As in Redis, keys filtered out by `MATCH` or `TYPE` still count towards `COUNT`.
     let missing = Cell::new(asked.count);
     let mut show = |entry: EntryRef<'_>| {
         let is_there = match view.fate(entry.key, now) {
             None => true,
-            // Shown above, in the first call.
+            // On the first page, uncommitted keys have already been added to the reply.
             Some(is_there) => is_there && !is_first,
         };
         if is_there && asker.sees(&entry) && scope.has(entry.key) {
@@ -204,7 +209,7 @@ fn go_over(
         }
         (next, left) = (scanned.next, left - step);
         if left == 0 {
-            // Each step sorts a table of the index, so the steps grow.
+            // Each step has to sort an index table, so grow the steps to keep their number small.
             left = missing.get().saturating_mul(factor).min(spare);
             (spare, factor) = (spare - left, factor.saturating_mul(2));
         }
@@ -216,19 +221,22 @@ fn go_over(
     Ok(())
 }
 
-/// A pattern that keys are compared with; `None` accepts all.
+/// An optional glob pattern for filtering keys. Without a pattern, every key matches.
 #[derive(Clone, Default)]
 pub struct Matches(Option<Pattern>);
 
 impl Matches {
+    /// Compiles a client's glob pattern. `None` matches every key.
+    ///
     /// # Errors
-    /// If the pattern is too complex.
+    /// Fails if the pattern is too complex.
     pub fn new(pattern: Option<&[u8]>) -> Result<Matches, TooComplex> {
         let pattern = pattern.filter(|pattern| glob::prefix(pattern) != Prefix::Every);
         pattern.map(Pattern::of_client).transpose().map(Matches)
     }
 
-    /// Whether comparisons with long names take too long for a worker.
+    /// Returns whether matching the pattern against long names could take too long for a worker
+    /// thread.
     pub fn is_slow(&self) -> bool {
         self.0.as_ref().is_some_and(Pattern::is_slow)
     }

@@ -1,6 +1,7 @@
-//! Counts and lists the keys of a slot that this node has, whether it leads their shard or not.
+//! Counts and lists the keys that this node stores for a hash slot, whether or not it leads the
+//! slot's shard.
 //!
-//! Keys are found by their hashes, not by their slots, so both scan all keys.
+//! The index is not organized by slot, so both operations scan all keys.
 
 use std::ops::ControlFlow;
 
@@ -13,7 +14,7 @@ use crate::Context;
 use crate::error::CommandResult;
 use crate::scope::Scope;
 
-/// Replies with the number of keys of a slot.
+/// Replies with the number of keys in a hash slot.
 pub fn show_count_in_slot(
     cx: &mut Context<'_, '_>,
     slot: Slot,
@@ -31,7 +32,7 @@ pub fn show_count_in_slot(
     })
 }
 
-/// Replies with up to `most` keys of a slot.
+/// Replies with up to `most` keys from a hash slot.
 pub fn show_keys_in_slot(
     cx: &mut Context<'_, '_>,
     slot: Slot,

@@ -1,4 +1,5 @@
-//! The canonical command for each change of a key, except those of [streams](super::stream).
+//! Builds the canonical Redis command for each kind of change to a key. [Streams](super::stream)
+//! are handled separately.
 
 use aryavarth::{Effect, KvStore, UnixMillis};
 use aryavarth_resp::{Command, cmd};
@@ -12,24 +13,26 @@ use crate::Context;
 use crate::changes::records;
 use crate::error::{CommandError, NO_MEMORY};
 
-/// The commands for a change of one key. Each repeats the key, so all but the first are charged.
+/// Collects the commands that describe a change to one key. Each command repeats the key, so all
+/// but the first are charged to the client memory budget.
 pub(in crate::handles) struct Description<'d> {
     pub(super) store: &'d KvStore,
     pub(super) key: &'d [u8],
-    /// `None` if the change cannot be described.
+    /// The commands collected so far, or `None` if the change cannot be described.
     commands: Option<Commands>,
-    /// Counts bytes. Returns `false` if clients may not use them.
+    /// Charges bytes to the client memory budget, and returns `false` if they do not fit.
     charge: &'d mut dyn FnMut(usize) -> bool,
 }
 
-/// Bytes that are not charged, so that ordinary changes are always described.
+/// Bytes of a description that are exempt from the memory budget, so that ordinary changes can
+/// always be described.
 const FREE: usize = 256 << 10;
 
 impl Description<'_> {
-    /// The commands that `describe` adds. `None` if it gives up.
+    /// Runs `describe` and returns the commands that it adds, or `None` if it gives up.
     ///
     /// # Errors
-    /// If they need more memory than is left for clients.
+    /// Fails if the commands exceed the remaining client memory budget.
     pub(super) fn of(
         cx: &mut Context<'_, '_>,
         key: &[u8],
@@ -38,7 +41,8 @@ impl Description<'_> {
         let store = &cx.data().store;
         let mut fits = true;
         let mut described = 0;
-        // The description itself is measured. The change stream or the feed copies it later.
+        // The allocator measures the description itself. Reserve memory for the copy that the
+        // change stream or replication feed makes later.
         let charge = &mut |bytes: usize| {
             described += bytes;
             fits = fits && (described < FREE || cx.access.memory.reserve(described));
@@ -51,17 +55,17 @@ impl Description<'_> {
         if fits { Ok(commands) } else { Err(NO_MEMORY) }
     }
 
-    /// Whether further commands would be dropped.
+    /// Returns whether the description has been abandoned, so that further commands are discarded.
     pub(super) fn has_given_up(&self) -> bool {
         self.commands.is_none()
     }
 
-    /// The whole value must describe the change.
+    /// Abandons the description, so that the change is replicated as a whole value instead.
     pub fn give_up(&mut self) {
         self.commands = None;
     }
 
-    /// Begins a command on the key.
+    /// Starts building the command `name` with the key as its first argument.
     pub(super) fn begin(&self, name: &str) -> Command {
         cmd(name).arg(if self.has_given_up() { &[] } else { self.key })
     }
@@ -75,7 +79,7 @@ impl Description<'_> {
         }
     }
 
-    /// Adds `command` with these further arguments, unless there are none.
+    /// Adds `command` with `words` as additional arguments. Does nothing if `words` is empty.
     pub(super) fn add_with<W: AsRef<[u8]>>(
         &mut self,
         command: Command,
@@ -89,10 +93,11 @@ impl Description<'_> {
 
     // --- any type ---
 
-    /// The key gets a packed value. `expires_at` is the deadline of the key. Discards the commands so far.
+    /// Describes overwriting the key with a packed value, discarding any commands added so far. The
+    /// effect's `expires_at` is the key's own deadline.
     pub(super) fn replace(&mut self, packed: Effect<'_>) {
         let Effect::Set { value, tag, expires_at } = packed else { return self.give_up() };
-        // The record of a hash whose fields all expire contains the deadline.
+        // If all fields of a hash expire, the key's deadline is stored inside the record's value.
         let record = types::expiring_hash(tag, value, expires_at);
         let record = record.as_ref().map_or(packed, |(value, end)| Effect::Set {
             value,
@@ -102,9 +107,10 @@ impl Description<'_> {
         self.replace_record(record);
     }
 
-    /// As [`replace`](Description::replace), with the record as it is stored.
+    /// Like [`replace`](Description::replace), but takes the record exactly as it is stored.
     pub(super) fn replace_record(&mut self, record: Effect<'_>) {
-        // The commands do not exist yet, so they count beside their later copy.
+        // Charge twice: once for the commands, which are not allocated yet, and once for their
+        // later copy.
         let fits = (self.charge)(2 * records::repeated_bytes(self.store, self.key, record));
         self.commands = fits.then(|| records::whole(self.store, self.key, record)).flatten();
     }
@@ -145,7 +151,8 @@ impl Description<'_> {
         self.add(if count == 1 { pop } else { pop.arg(signed(count).to_string()) });
     }
 
-    /// As many items are popped as pushed. The list is never empty in between: it would lose its deadline.
+    /// Describes popping items and pushing them back onto the same list. The commands never leave
+    /// the list empty, because it would lose its deadline.
     pub fn rotate(&mut self, (from, to): (End, End), items: &[&[u8]]) {
         if from != to {
             self.push(to, items);
@@ -182,7 +189,9 @@ impl Description<'_> {
         records::field_deadlines(self.store, self.key, deadlines).for_each(|it| self.add(it));
     }
 
-    /// Must follow [`set_fields`](Description::set_fields): an empty hash would lose its deadline.
+    /// Describes the removal of hash fields. Call this after
+    /// [`set_fields`](Description::set_fields), because a hash that is briefly empty would lose its
+    /// deadline.
     pub fn remove_fields(&mut self, names: impl IntoIterator<Item: AsRef<[u8]>>) {
         self.add_with(self.begin("HDEL"), names);
     }
@@ -200,7 +209,7 @@ impl Description<'_> {
     // --- sorted sets ---
 
     pub fn set_scores<'m>(&mut self, members: impl IntoIterator<Item = (&'m [u8], f64)>) {
-        // The shortest text from which the same number is read.
+        // Debug formatting produces the shortest text that parses back to the same score.
         let words = |(member, score): (&[u8], f64)| [format!("{score:?}").into(), member.to_vec()];
         self.add_with(self.begin("ZADD"), members.into_iter().flat_map(words));
     }

@@ -1,4 +1,5 @@
-//! The commands for a change of a stream, from a comparison of what a command has loaded with what it saves.
+//! Derives the commands for a change to a stream by comparing the state that a command loaded with
+//! the state that it saves.
 //!
 //! ```text
 //!  entries     XADD with its id, XTRIM MAXLEN, XDEL; XSETID if the counters still differ
@@ -7,7 +8,8 @@
 //!  producers   XCFGSET, XIDMPRECORD
 //! ```
 //!
-//! As in Redis, a replica does not learn when a consumer was last seen. Nor does it count repeated messages.
+//! As in Redis, a replica does not learn when a consumer was last seen, and does not count
+//! duplicate messages.
 
 use std::collections::BTreeSet;
 
@@ -19,17 +21,17 @@ use super::Description;
 use crate::changes::records;
 use crate::handles::stream::Loaded;
 
-/// Maximum number of entries of a stream that is sent whole, if trimming has left gaps. A longer one gets
-/// another `max-deleted-entry-id` on a replica instead.
+/// Maximum number of entries for which a stream is resent whole when trimming leaves gaps. A longer
+/// stream ends up with a different `max-deleted-entry-id` on the replica instead.
 const MAX_RESENT: usize = 1000;
 
 impl Description<'_> {
-    /// An entry is added, and nothing else changes.
+    /// Describes appending one entry without any other change to the stream.
     pub fn add_entry(&mut self, id: StreamId, fields: &[&[u8]]) {
         self.add_with(self.begin("XADD").arg(id.to_string()), fields);
     }
 
-    /// The stream was `loaded`, and is `stream` now.
+    /// Describes the changes that turn the `loaded` stream into `stream`.
     pub fn change_stream(&mut self, loaded: &Loaded, stream: &Stream<'_>) {
         self.change_entries(loaded, stream);
         self.change_producers(&loaded.stream, stream);
@@ -54,7 +56,7 @@ impl Description<'_> {
     }
 
     fn change_entries(&mut self, Loaded { stream: old, trimming }: &Loaded, new: &Stream<'_>) {
-        // What a replica has after the commands so far.
+        // Track the counters that a replica will have after the commands emitted so far.
         let mut last_id = old.last_id;
         let mut added = old.entries_added;
         let mut deleted = old.max_deleted_id;
@@ -82,7 +84,7 @@ impl Description<'_> {
             }
             self.add_with(self.begin("XDEL"), removed.iter().map(StreamId::to_string));
         }
-        // `XSETID` cannot say that no entry was deleted.
+        // `XSETID` cannot express that no entry has ever been deleted.
         if deleted != new.max_deleted_id
             && new.max_deleted_id == StreamId::MIN
             && new.count() <= MAX_RESENT
@@ -105,7 +107,8 @@ impl Description<'_> {
             self.add(set.arg("IDMP-MAXSIZE").number(new.retention.max_size));
         }
         for (message, id) in new.ids.iter().filter(|(it, id)| old.ids.get(it) != Some(id)) {
-            // The command has trimmed its own entry, and `XIDMPRECORD` needs it.
+            // `XIDMPRECORD` requires the entry to exist, but the command that added it has also
+            // trimmed it.
             if stream.entry(*id).is_none() {
                 return self.give_up();
             }
@@ -114,7 +117,7 @@ impl Description<'_> {
         }
     }
 
-    /// Describes the consumers and the pending entries of a group.
+    /// Describes the changes to a group's consumers and pending entries.
     fn change_group(&mut self, name: &[u8], old: &Group, new: &Group, stream: &Stream<'_>) {
         for consumer in
             new.consumers.iter().filter(|it| !it.is_holder() && old.find(&it.name).is_err())
@@ -123,12 +126,13 @@ impl Description<'_> {
         }
         let changed = new.pending.iter().filter(|(id, _)| delivery(new, id) != delivery(old, id));
         let mut changed: Vec<_> = changed.collect();
-        // A replica numbers the releases itself.
+        // Preserve the order of released entries, because the replica numbers them as they arrive.
         changed.sort_by_key(|(_, pending)| pending.delivered_at);
         for (id, pending) in changed {
             let owner = new.owner(pending);
             let at = pending.delivered_at.max(0).unsigned_abs();
-            // For a deleted entry, `XCLAIM` of Redis is an acknowledgement.
+            // Redis treats `XCLAIM` on a deleted entry as an acknowledgement, so send the whole
+            // stream instead.
             if owner.is_none() && stream.entry(*id).is_none() && stream.count() <= MAX_RESENT {
                 self.give_up();
             }
@@ -152,14 +156,14 @@ impl Description<'_> {
     }
 }
 
-/// The consumer of a pending entry, the time of its last delivery, and the number of deliveries.
+/// Returns a pending entry's consumer, last delivery time and delivery count.
 fn delivery<'g>(group: &'g Group, id: &StreamId) -> Option<(&'g [u8], i64, i64)> {
     let pending = group.pending.get(id)?;
     let consumer = group.consumers.get(pending.consumer)?;
     Some((&consumer.name, pending.delivered_at, pending.deliveries))
 }
 
-/// The loaded entries of `old` that `new` does not have.
+/// Returns the IDs of the loaded entries that are in `old` but not in `new`.
 fn removed_ids(old: &Stream<'_>, new: &Stream<'_>) -> BTreeSet<StreamId> {
     let ids = |stream: &Stream<'_>| -> BTreeSet<StreamId> {
         stream.range(StreamId::MIN, StreamId::MAX).map(|entry| entry.id).collect()

@@ -1,4 +1,4 @@
-//! The nodes of a document while a command reads and changes them.
+//! Caches the tree nodes of a JSON document while a command reads and modifies them.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -13,9 +13,9 @@ use crate::handles::collections::MALFORMED;
 use crate::handles::elements::Elements;
 
 const NODES: MainParts = MainParts::only(Part::Nodes);
-/// The work on so many bytes of nodes takes less than a millisecond.
+/// Number of node bytes that can be processed in under a millisecond.
 const SHORT_WORK: usize = 512 << 10;
-/// The lookup of a node takes about as long as the work on so many bytes.
+/// The cost of looking up a node, expressed as an equivalent number of bytes processed.
 const WORK_OF_LOOKUP: usize = 256;
 /// The usual length of the text in a node, in bytes.
 const TEXT_OF_NODE: usize = 300;
@@ -26,11 +26,11 @@ impl From<Malformed> for CommandError {
     }
 }
 
-/// The nodes that a command has used.
+/// The nodes of a JSON tree that the current command has read or written.
 pub(super) struct OpenNodes {
     pub id: CollectionId,
     versions: BTreeMap<NodeNumber, Versions>,
-    /// In bytes, since the last check of the thread.
+    /// Bytes processed since the last check of whether the command must leave its worker thread.
     work: usize,
 }
 
@@ -53,7 +53,7 @@ impl OpenNodes {
         self.versions.iter().filter(|(_, it)| it.stored != it.current)
     }
 
-    /// Number of changed nodes, and their bytes.
+    /// Returns the number of changed nodes and their total size in bytes.
     pub fn changes(&self) -> (usize, usize) {
         let lengths =
             self.changed().map(|(_, it)| it.current.as_ref().map_or(0, |node| node.len()));
@@ -118,7 +118,7 @@ impl Sink for Nodes<'_, '_, '_> {
     }
 }
 
-/// The whole text of a stored tree, whose root is locked.
+/// Assembles the complete JSON text of a stored tree. The document must be locked.
 pub(in crate::handles) fn gather(
     cx: &mut Context<'_, '_>,
     id: CollectionId,

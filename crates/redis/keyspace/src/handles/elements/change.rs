@@ -1,4 +1,4 @@
-//! Changes elements, and keeps the cached summary current.
+//! Modifies the elements of a large collection and keeps its cached summary up to date.
 
 use aryavarth_types::blocks;
 use aryavarth_types::blocks::Arrival;
@@ -10,12 +10,13 @@ use crate::error::{CommandError, CommandResult};
 use crate::handles::batch_limits::TOO_MUCH;
 use crate::handles::context::Mode;
 
-/// Number of changes from which their blocks count for the limits of a batch and of memory.
+/// Minimum number of element changes for which the rewritten blocks are counted against the batch
+/// and memory limits.
 const MANY: usize = 1000;
 
 impl Elements<'_, '_, '_> {
-    /// About the bytes of the blocks that changes of these elements write. Each has a suffix and a value,
-    /// and they are in order or in reverse order. Also charges the memory for these bytes.
+    /// Estimates the total size of the blocks that changing `elements` will rewrite, and charges
+    /// that memory. The `(suffix, value)` pairs must be in ascending or descending order.
     #[inline]
     pub(in crate::handles) fn bytes_of_blocks<'e>(
         &mut self,
@@ -39,21 +40,22 @@ impl Elements<'_, '_, '_> {
         let records = records.map_err(|error| self.cx.unreadable(error))? as usize;
         let bytes = (records + 2).min(count) * blocks::capacity(&first, value);
         self.cx.work().expect_bytes(bytes)?;
-        // A transaction cannot write the collection again in several batches, so it tries the changes.
+        // A transaction cannot fall back to rewriting the collection in several batches, so let it
+        // attempt the changes anyway.
         Ok(if self.cx.mode == Mode::Transaction { 0 } else { bytes })
     }
 
-    /// Adds an element that does not exist.
+    /// Adds an element, which must not exist yet.
     pub fn add(&mut self, part: Part, suffix: &[u8], value: &[u8]) -> CommandResult {
         self.change(part, suffix, Change::Add(value, Arrival::NONE))
     }
 
-    /// Replaces the value of an element that exists.
+    /// Replaces the value of an existing element.
     pub fn replace(&mut self, part: Part, suffix: &[u8], value: &[u8]) -> CommandResult {
         self.change(part, suffix, Change::Replace(value))
     }
 
-    /// Removes an element that exists.
+    /// Removes an existing element.
     pub fn remove(&mut self, part: Part, suffix: &[u8]) -> CommandResult {
         self.change(part, suffix, Change::Remove)
     }
@@ -83,7 +85,7 @@ impl Elements<'_, '_, '_> {
             if let (Some((first, last)), Some(at)) = (&mut summary.ends, suffix.first_chunk())
                 && matches!((change, part), (Change::Add(..), Part::Items | Part::Scores))
             {
-                // The element may be beyond the ends.
+                // Widen the cached bounds if the new element falls outside them.
                 let at = u64::from_be_bytes(*at);
                 (*first, *last) = (at.min(*first), at.max(*last));
             }
@@ -91,11 +93,12 @@ impl Elements<'_, '_, '_> {
             summary.batch = batch;
         }
         batch.inspect(|batch| self.cx.depend_on(*batch));
-        // The caller has checked the elements, but their blocks may be longer.
+        // The caller checked that the elements fit into the batch, but their rewritten blocks may
+        // be larger.
         if self.cx.limits().has_room(0, 0, 0) { Ok(()) } else { Err(self.tear(TOO_MUCH)) }
     }
 
-    /// Makes the command fail, and undoes its writes when it ends.
+    /// Marks the command as failed, so that its partial writes are rolled back when it finishes.
     #[cold]
     pub(super) fn tear(&mut self, error: CommandError) -> CommandError {
         (self.cx.access.refused_write, self.cx.access.is_torn) = (Some(error.clone()), true);

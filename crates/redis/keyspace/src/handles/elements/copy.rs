@@ -1,4 +1,4 @@
-//! Copies all elements of a collection, in all its parts.
+//! Copies every element record of a large collection to a new collection.
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_types::blocks::SortedPacker;
@@ -10,7 +10,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::handles::batch_limits::TOO_MUCH;
 
 impl Elements<'_, '_, '_> {
-    /// Iterates over all elements but the owner.
+    /// Iterates over the elements of all parts, skipping the owner record.
     fn walk_parts(&mut self) -> Result<Walk, CommandError> {
         let keys = self.id.end(Part::Owner)..self.id.end_of_all();
         let length = self.count((&keys.start, &keys.end))?;
@@ -18,7 +18,7 @@ impl Elements<'_, '_, '_> {
         Ok(Walk::new(keys, End::Left))
     }
 
-    /// Number of elements, and the length of their names and values in bytes.
+    /// Returns the number of elements and the total length of their keys and values in bytes.
     pub fn size(&mut self) -> Result<(usize, u64), CommandError> {
         let mut walk = self.walk_parts()?;
         let mut elements = 0;
@@ -30,13 +30,15 @@ impl Elements<'_, '_, '_> {
         Ok((elements, bytes))
     }
 
-    /// Copies all elements to a new collection, whose root is written afterwards.
+    /// Copies all elements to a new collection, whose root the caller writes afterwards.
     ///
     /// # Errors
-    /// Also if there are more than 512 MiB: they remain in memory until they are committed.
+    /// Fails if the store cannot be read, or if the elements exceed 512 MiB, because they stay in
+    /// memory until they are committed.
     pub fn copy_to(&mut self, copy: CollectionId) -> CommandResult {
         if self.cx.access.attempt.is_running() {
-            // Finds the misses first. Copies that were written ahead cannot be taken back.
+            // Read everything first to trigger any cache misses, because copies proposed in earlier
+            // batches cannot be rolled back.
             self.size()?;
         }
         let mut walk = self.walk_parts()?;

@@ -1,7 +1,7 @@
-//! Passes many elements to a function, which can write them to a reply without a copy.
+//! Streams elements to a callback, which can write them to a reply without another copy.
 //!
-//! A reply begins with the number of its elements, so the caller must know this number before. If
-//! the store has fewer elements, the command fails, and the incomplete reply is removed.
+//! A reply starts with its element count, so the caller must know that count in advance. If the
+//! store holds fewer elements, the command fails and the incomplete reply is discarded.
 
 use std::ops::Range;
 
@@ -16,11 +16,12 @@ use crate::handles::collections::MALFORMED;
 use crate::handles::work::MAX_ELEMENTS_ON_WORKER;
 
 impl Elements<'_, '_, '_> {
-    /// Calls `show` with the name and the value of each element of the main part. `length` is their
-    /// number. The fields of a hash that expire are in [another part](Elements::each_expiring).
+    /// Calls `show` with the name and value of each of the `length` elements in the main part. Hash
+    /// fields with deadlines are stored in [another part](Elements::each_expiring).
     ///
     /// # Errors
-    /// Also if there are fewer elements. `show` may have been called with some.
+    /// Fails if the store cannot be read or holds fewer elements. `show` may already have been
+    /// called for some of them.
     pub fn each_named(&mut self, length: u64, mut show: impl FnMut(&[u8], &[u8])) -> CommandResult {
         self.cx.work().expect_elements(length)?;
         let walk = self.walk(self.parts.main, &[], None, End::Left);
@@ -32,12 +33,12 @@ impl Elements<'_, '_, '_> {
         Ok(())
     }
 
-    /// Calls `show` with the name and the value of each field that expires later than now. Their
-    /// number is known only afterwards: while a command reads on another thread, the server may
-    /// remove fields that have expired meanwhile.
+    /// Calls `show` with the name and value of each hash field whose deadline is in the future.
+    /// Their number is not known in advance, because the server may remove newly expired fields
+    /// while a command reads on another thread.
     ///
     /// # Errors
-    /// If the store cannot be read. `show` may have been called with some fields.
+    /// Fails if the store cannot be read. `show` may already have been called for some fields.
     pub fn each_expiring(&mut self, mut show: impl FnMut(&[u8], &[u8])) -> CommandResult {
         let length = self.expiring_len()?;
         if length == 0 {
@@ -56,11 +57,12 @@ impl Elements<'_, '_, '_> {
         Ok(())
     }
 
-    /// Calls `show` with the elements of a list or a sorted set at `places`. Begins with the first
-    /// or the last one.
+    /// Calls `show` with each element of a list or sorted set in the index range `places`, starting
+    /// from the end given by `first`.
     ///
     /// # Errors
-    /// Also if one of them is missing, or `show` fails. `show` may have been called with others.
+    /// Fails if an element is missing or unreadable, or if `show` fails. `show` may already have
+    /// been called for other elements.
     pub fn each_at(
         &mut self,
         part: Part,
@@ -79,7 +81,7 @@ impl Elements<'_, '_, '_> {
         Ok(())
     }
 
-    /// The elements of a compact collection, in one stretch.
+    /// Reads all elements of a compact collection into one buffer.
     pub(in crate::handles) fn stretch(&mut self) -> Result<Stretch, CommandError> {
         let keys = self.id.range(self.parts);
         let mut stretch = Stretch::default();
@@ -91,7 +93,7 @@ impl Elements<'_, '_, '_> {
         if has_more { Err(MALFORMED) } else { Ok(stretch) }
     }
 
-    /// Copies of the elements that [`each_at`](Elements::each_at) shows.
+    /// Returns copies of the elements that [`each_at`](Elements::each_at) would visit.
     pub fn copies_at(
         &mut self,
         part: Part,
@@ -106,8 +108,8 @@ impl Elements<'_, '_, '_> {
         places.map(|_| walk.take(self)?.ok_or(MALFORMED)).collect()
     }
 
-    /// Iterates over the elements of a list or a sorted set, beginning with the first or the last
-    /// one of `places`. An end of the collection is found without a search.
+    /// Iterates over a list or sorted set, starting at the first or last index of `places`.
+    /// Starting at either end of the collection needs no rank search.
     pub fn walk_places(
         &mut self,
         part: Part,
@@ -125,23 +127,24 @@ impl Elements<'_, '_, '_> {
         Ok(self.walk(part, &from, to.as_deref(), end).expecting(places.len()))
     }
 
-    /// As [`outermost`](Elements::outermost), for a list or a sorted set. Does not pass elements
-    /// that were just popped, so it is faster.
+    /// Like [`outermost`](Elements::outermost), but faster for a list or sorted set, because it
+    /// does not have to step over recently popped elements.
     pub fn at_end(&mut self, part: Part, end: End) -> Result<Option<Element>, CommandError> {
         let (first, behind) = self.limits()?;
         let behind = behind.as_ref().map(<[u8; 8]>::as_slice);
         self.walk(part, &first, behind, end).first(self)
     }
 
-    /// A range that contains the suffixes of all elements of a list or a sorted set. The second one
-    /// is excluded. It is `None` if the range has no end.
+    /// Returns a half-open range that contains the suffixes of all elements of a list or sorted
+    /// set. The end is `None` if the range is unbounded.
     fn limits(&mut self) -> Result<([u8; 8], Option<[u8; 8]>), CommandError> {
-        // Elements that were just popped are outside. Otherwise each pop would pass them again.
+        // The cached bounds exclude recently popped elements, which every pop would otherwise have
+        // to skip again.
         let (first, last) = self.ends()?.unwrap_or((0, u64::MAX));
         Ok((position_suffix(first), last.checked_add(1).map(position_suffix)))
     }
 
-    /// The suffix of the element of a part with this rank.
+    /// Returns the key suffix of the element at `rank` within `part`.
     pub fn suffix_at(&mut self, part: Part, rank: usize) -> Result<Vec<u8>, CommandError> {
         let (from, to) = self.bounds(part);
         let key = self.keys_at((&from, &to), &[rank as u64])?.pop().ok_or(MALFORMED)?;

@@ -1,4 +1,4 @@
-//! The fields of a large hash that expire.
+//! Handles the expiring fields of a large hash.
 //!
 //! ```text
 //!  Names       a c e                             the fields that never expire
@@ -7,8 +7,8 @@
 //!                      └ now: the hash has 3 + 2 fields
 //! ```
 //!
-//! An expired field remains in the store until `server::expired_fields` removes it. So lengths and
-//! places count only later deadlines.
+//! An expired field stays in the store until the background sweep removes it, so lengths and ranks
+//! count only the fields whose deadlines are in the future.
 
 use aryavarth::UnixMillis;
 use aryavarth_types::elements::{
@@ -23,12 +23,13 @@ use crate::handles::page::{PageRequest, scan_position};
 use crate::handles::work::MAX_ELEMENTS_ON_WORKER;
 
 impl Elements<'_, '_, '_> {
-    /// Whether single elements can expire.
+    /// Returns whether this type of collection supports per-element expiration.
     fn can_expire(&self) -> bool {
         self.parts.last == Part::Expiring
     }
 
-    /// Whether the collection may have fields that expire. Without a cached summary, each hash may.
+    /// Returns whether the collection may contain expiring fields. This is assumed for any hash
+    /// that has no cached summary.
     fn may_have_expiring(&mut self) -> bool {
         if !self.can_expire() {
             return false;
@@ -39,18 +40,19 @@ impl Elements<'_, '_, '_> {
         cached.is_none_or(|(has_expiring, _)| has_expiring)
     }
 
-    /// Whether there are fields that expire. A follower assumes that of each hash, as it caches nothing.
+    /// Checks whether the collection contains expiring fields. A follower assumes that every hash
+    /// does, because it cannot cache the answer.
     pub(super) fn finds_expiring(&mut self) -> Result<bool, CommandError> {
         Ok(self.can_expire()
             && (self.queue().is_none() || self.count_between(Part::Expiring, &[], None)? > 0))
     }
 
-    /// The lowest suffix in [`Part::Deadlines`] of a field that has not expired.
+    /// Returns the lowest suffix in [`Part::Deadlines`] that an unexpired field can have.
     fn next_deadline(&self) -> [u8; 8] {
         self.cx.now().0.saturating_add(1).to_be_bytes()
     }
 
-    /// Number of elements that will expire.
+    /// Returns the number of fields whose deadlines are in the future.
     pub(super) fn expiring_len(&mut self) -> Result<u64, CommandError> {
         if !self.may_have_expiring() {
             return Ok(0);
@@ -59,7 +61,7 @@ impl Elements<'_, '_, '_> {
         self.count_between(Part::Deadlines, &next, None)
     }
 
-    /// Number of elements in the store, including expired ones.
+    /// Returns the number of stored elements, including expired ones.
     pub fn stored_len(&mut self) -> Result<u64, CommandError> {
         let expiring = match self.may_have_expiring() {
             true => self.count_between(Part::Expiring, &[], None)?,
@@ -68,7 +70,8 @@ impl Elements<'_, '_, '_> {
         Ok(self.main_len()? + expiring)
     }
 
-    /// When the last element expires, if all elements do.
+    /// Returns the time at which the last element expires, or `None` if any element has no
+    /// deadline.
     pub fn end(&mut self) -> Result<Option<UnixMillis>, CommandError> {
         if !self.can_expire() || self.main_len()? > 0 {
             return Ok(None);
@@ -77,7 +80,7 @@ impl Elements<'_, '_, '_> {
         Ok(last.and_then(|last| split_deadline(last.suffix()).map(|(deadline, _)| deadline)))
     }
 
-    /// The element of the main parts with this suffix.
+    /// Looks up an element by its key suffix, whether or not it has a deadline.
     pub fn with_suffix(&mut self, suffix: &[u8]) -> Result<Option<Element>, CommandError> {
         let key = self.id.key(self.parts.main, suffix);
         match self.value(&key)? {
@@ -86,7 +89,7 @@ impl Elements<'_, '_, '_> {
         }
     }
 
-    /// The field with this suffix in [`Part::Expiring`].
+    /// Looks up a hash field by its key suffix in [`Part::Expiring`].
     pub fn expiring_field(&mut self, suffix: &[u8]) -> Result<Option<Element>, CommandError> {
         if !self.may_have_expiring() {
             return Ok(None);
@@ -96,7 +99,8 @@ impl Elements<'_, '_, '_> {
         Ok(value.map(|value| Element { key, value }))
     }
 
-    /// The elements of a page, and at least one of the next page if there is one.
+    /// Returns the elements of one scan page, plus at least one element of the next page if there
+    /// is one.
     pub fn page(&mut self, request: PageRequest) -> Result<Vec<Element>, CommandError> {
         let mut found = self.page_of(self.parts.main, request)?;
         if self.can_expire() {
@@ -128,8 +132,8 @@ impl Elements<'_, '_, '_> {
         Ok(found)
     }
 
-    /// Ranges that contain one key for each element that has not expired: the main part, and
-    /// [`Part::Deadlines`] for the fields that expire.
+    /// Returns key ranges that together contain one key per unexpired element: the main part, and
+    /// the future portion of [`Part::Deadlines`].
     pub(super) fn ranges(&mut self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut ranges = vec![self.bounds(self.parts.main)];
         if self.may_have_expiring() {
@@ -139,7 +143,8 @@ impl Elements<'_, '_, '_> {
         ranges
     }
 
-    /// The elements with these keys in the [ranges](Elements::ranges).
+    /// Loads the elements for `keys`, which must come from the
+    /// [ranges of unexpired elements](Elements::ranges).
     pub(super) fn with_keys(
         &mut self,
         keys: impl IntoIterator<Item = Vec<u8>>,
@@ -158,13 +163,13 @@ impl Elements<'_, '_, '_> {
         Ok(found)
     }
 
-    /// The elements with these ascending places, which are less than [`len`](Elements::len). Fields
-    /// that expire come after all others.
+    /// Returns the elements at the given ranks, which must be ascending and less than
+    /// [`len`](Elements::len). Expiring fields rank after all others.
     pub(super) fn at_places(&mut self, places: &[u64]) -> Result<Vec<Element>, CommandError> {
         let mut found = Vec::with_capacity(places.len());
         let mut places = places.to_vec();
-        // Each call of `keys_at` visits all uncommitted changes. So it gets at least as many
-        // places.
+        // Each call to `keys_at` visits all uncommitted changes, so pass it at least that many
+        // ranks to amortize the cost.
         let id = self.id;
         let changes =
             self.queue().and_then(|it| it.changed_records(id)).map_or(0, |it| it.lots() as usize);

@@ -1,7 +1,7 @@
-//! Random elements of a large collection, without their ranks.
+//! Selects random elements of a large collection without computing their ranks.
 //!
-//! This is rejection sampling: lots are drawn until one is not blank. Ranks would need a pass over all
-//! uncommitted changes for each command.
+//! This uses rejection sampling: it draws among stored and uncommitted elements until it hits one
+//! that is current. Selecting by rank would cost every command a pass over all uncommitted changes.
 
 use std::collections::BTreeSet;
 
@@ -13,13 +13,14 @@ use super::Elements;
 use crate::error::CommandError;
 use crate::random::generator;
 
-/// Number of draws in a row that do not count, after which the elements are found by rank instead.
+/// Number of consecutive rejected draws after which sampling falls back to selection by rank.
 const MAX_MISSES: usize = 32;
-/// Maximum number of elements to search for in one version of the store. It frees no memory
-/// meanwhile.
+/// Maximum number of elements to look up in one version of the store, which cannot free memory
+/// while that version is pinned.
 pub(super) const AT_ONCE: usize = 1024;
 
-/// `count` different elements, each with the same chance. All of them if there are fewer.
+/// Returns `count` distinct elements chosen uniformly at random, or all elements if there are
+/// fewer.
 pub fn sample(
     elements: &mut Elements<'_, '_, '_>,
     count: usize,
@@ -30,7 +31,7 @@ pub fn sample(
     }
     elements.cx.work().expect_elements(count as u64)?;
     let mut random = generator();
-    // If more are wanted, most of the last draws would hit elements that were drawn before.
+    // Beyond half of the collection, most draws would hit elements that were already chosen.
     if count <= length / 2
         && let Some(drawn) = draw(elements, count, &mut random)?
     {
@@ -41,7 +42,8 @@ pub fn sample(
     elements.at_places(&places)
 }
 
-/// Draws the keys of `count` different elements. `None` if too many lots were blank.
+/// Draws the keys of `count` distinct elements. Returns `None` if too many draws in a row were
+/// rejected.
 fn draw(
     elements: &mut Elements<'_, '_, '_>,
     count: usize,

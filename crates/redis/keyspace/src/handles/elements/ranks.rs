@@ -7,12 +7,12 @@ use crate::blocks::Keys;
 use crate::error::CommandError;
 
 impl Elements<'_, '_, '_> {
-    /// Number of elements in a range of keys.
+    /// Returns the number of elements in a key range.
     pub(super) fn count(&mut self, keys: Keys<'_>) -> Result<u64, CommandError> {
         self.in_blocks(|blocks| blocks.count(keys))
     }
 
-    /// The keys with these ranks among the elements in a range of keys that is not empty.
+    /// Returns the keys of the elements at the given ranks within a non-empty key range.
     pub(super) fn keys_at(
         &mut self,
         keys: Keys<'_>,
@@ -21,7 +21,7 @@ impl Elements<'_, '_, '_> {
         self.in_blocks(|blocks| blocks.keys_at(keys, ranks))
     }
 
-    /// Number of elements of a part whose suffixes are in `from..to`.
+    /// Returns the number of elements in `part` whose suffixes are in `from..to`.
     pub fn count_between(
         &mut self,
         part: Part,
@@ -32,7 +32,7 @@ impl Elements<'_, '_, '_> {
         self.count((&self.id.key(part, from), &to))
     }
 
-    /// Number of elements of a part that are before `suffix`.
+    /// Returns the number of elements in `part` that sort before `suffix`.
     pub fn rank(&mut self, part: Part, suffix: &[u8]) -> Result<u64, CommandError> {
         self.count_between(part, &[], Some(suffix))
     }

@@ -1,5 +1,6 @@
-//! Iterates over the elements of a large collection. It copies a stretch of them at a time, and the
-//! next stretch begins behind the last key. So the command may change or commit what it has passed.
+//! Iterates over the elements of a large collection. Elements are copied one buffer at a time, and
+//! each refill resumes after the last key, so a command may modify or commit the elements that it
+//! has already visited.
 
 use std::ops::Range;
 
@@ -11,24 +12,25 @@ use super::Elements;
 use crate::blocks::{Copied, Stretch};
 use crate::error::CommandError;
 
-/// Number of elements in the first stretch, unless the caller expects another number.
+/// Number of elements in the first read, unless the caller gives a size hint.
 const FIRST: usize = 16;
-/// Each later stretch has so many times as many elements as the one before.
+/// Factor by which the number of elements grows from one read to the next.
 const GROWTH: usize = 4;
 const MOST: usize = 1024;
 
-/// An iterator over elements. It does not borrow them: each step receives them. Meanwhile, the
-/// command must not change elements that are still to come.
+/// A cursor over the elements of a large collection. It does not borrow the collection, which is
+/// passed to each step instead. The command must not modify elements that the cursor has yet to
+/// reach.
 pub struct Walk {
-    /// The keys of the stretch and of all later elements.
+    /// The key range that covers the buffered elements and all unread ones.
     rest: Range<Vec<u8>>,
     end: End,
     stretch: Stretch,
     /// The key of the current element.
     key: Vec<u8>,
-    /// The number of the next element in the stretch.
+    /// The index of the next element in the buffer.
     next: usize,
-    /// Number of elements for the next stretch; 0 if none follows.
+    /// Number of elements to read in the next refill, or 0 if the range is exhausted.
     wanted: usize,
 }
 
@@ -37,13 +39,13 @@ impl Walk {
         Walk { rest, end, stretch: Stretch::default(), key: Vec::new(), next: 0, wanted: FIRST }
     }
 
-    /// Reads `count` elements at once, because the caller needs so many. Called before the first
-    /// step.
+    /// Hints that the caller needs `count` elements, so that they are read together. Must be called
+    /// before the first step.
     pub fn expecting(self, count: usize) -> Walk {
         Walk { wanted: count.clamp(1, MOST), ..self }
     }
 
-    /// A copy of the first element.
+    /// Returns a copy of the first element, if any.
     pub fn first(
         self,
         elements: &mut Elements<'_, '_, '_>,
@@ -51,7 +53,7 @@ impl Walk {
         self.expecting(1).take(elements)
     }
 
-    /// A copy of the next element.
+    /// Advances the cursor and returns an owned copy of the next element.
     pub fn take(
         &mut self,
         elements: &mut Elements<'_, '_, '_>,
@@ -60,7 +62,8 @@ impl Walk {
         Ok(self.stretch.take(self.next - 1))
     }
 
-    /// The next element. The reply waits for uncommitted changes that were seen.
+    /// Returns the next element. The reply is held until any uncommitted changes that were read
+    /// have committed.
     #[inline]
     pub fn next(
         &mut self,
@@ -70,7 +73,7 @@ impl Walk {
         Ok(self.stretch.get(self.next - 1).map(|element| element.with_key(&mut self.key)))
     }
 
-    /// As [`next`](Walk::next), and faster for a caller that needs no whole key.
+    /// Like [`next`](Walk::next), but faster because it does not assemble the element's full key.
     #[inline]
     pub fn step(
         &mut self,

@@ -1,4 +1,4 @@
-//! Adds and removes items at the ends of lists, small and large.
+//! Pushes and pops items at the ends of both small and large lists.
 
 use aryavarth_types::elements::Element;
 use aryavarth_types::list::{self, End, List};
@@ -13,10 +13,10 @@ use crate::handles::elements::{Elements, Root};
 use crate::handles::remainder::{self, MANY_REMOVALS};
 use crate::handles::write::Event;
 
-/// The list at a key.
+/// The result of looking up a list, which may be missing, small or large.
 pub(super) type FoundList = Found<Stored<List>>;
 
-/// Adds items at an end of a list, one after the other. Returns the new length.
+/// Pushes `items` one by one onto an end of a list, and returns its new length.
 pub(super) fn push(
     cx: &mut Context<'_, '_>,
     key: &[u8],
@@ -45,8 +45,7 @@ pub(super) fn push(
     })
 }
 
-/// Removes up to `count` items from an end of a list that exists. Returns them, the outermost
-/// first.
+/// Pops up to `count` items from an end of an existing list and returns them, outermost first.
 pub(super) fn pop(
     cx: &mut Context<'_, '_>,
     key: &[u8],
@@ -68,7 +67,8 @@ pub(super) fn pop(
         Found::Large(root) => {
             let items = LargeList::of(cx, root).outer(end, count)?;
             if items.is_empty() {
-                // A list with a root has items. They may be missing while a backup is restored.
+                // A list with a root record normally has items, but they may be missing while a
+                // backup is being restored.
                 return Err(MALFORMED);
             }
             if cx.limits().has_room_for_elements(items.len() + 2, key.len())?
@@ -84,7 +84,7 @@ pub(super) fn pop(
     })
 }
 
-/// Up to `count` items at an end of a list, the outermost first.
+/// Returns up to `count` items from an end of a list without removing them, outermost first.
 pub(super) fn outermost(
     cx: &mut Context<'_, '_>,
     found: &FoundList,
@@ -102,8 +102,8 @@ pub(super) fn outermost(
     })
 }
 
-/// Whether the rest of a large list should be written instead of the removal of `items`, because disk
-/// space is short.
+/// Returns whether disk space is low and rewriting the rest of a large list takes less of it than
+/// removing `items`.
 pub(super) fn prefers_remainder(
     cx: &mut Context<'_, '_>,
     root: Root,

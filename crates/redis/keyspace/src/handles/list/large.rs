@@ -1,4 +1,6 @@
-//! A large list: the key of each item is its position.
+//! A large list, in which each item is keyed by a 64-bit position. Positions start in the middle of
+//! the range and are widely spaced, so that items can be pushed or inserted without renumbering the
+//! others.
 //!
 //! ```text
 //!  … 2⁶³ - 2²⁰   2⁶³   2⁶³ + 2²⁰ …
@@ -36,13 +38,13 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
         Ok(self.elements.main_len()? as usize)
     }
 
-    /// Two positions: no item is before the first or behind the second. They are those of the first
-    /// and the last item, or next to items that were popped.
+    /// Returns inclusive lower and upper bounds on the positions of all items. After a pop, a bound
+    /// is adjacent to the popped item rather than exact.
     fn ends(&mut self) -> Result<(u64, u64), CommandError> {
         if let Some(ends) = self.elements.ends()? {
             return Ok(ends);
         }
-        // By rank, because that copies no item.
+        // Look up the first and last positions by rank, which avoids copying the items.
         let last = self.len()?.saturating_sub(1);
         let mut at = |rank| position(&self.elements.suffix_at(Part::Items, rank)?).ok_or(MALFORMED);
         let ends = (at(0)?, at(last)?);
@@ -56,7 +58,7 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
         if room / SPACING <= items.len() as u64 {
             return Err(NO_POSITION);
         }
-        // Multiples of the spacing, so that the positions of popped items are used again.
+        // Round to multiples of the spacing, so that the positions of popped items are reused.
         let first = first.div_ceil(SPACING);
         let last = last / SPACING;
         for (item, number) in items.iter().zip(1..) {
@@ -66,24 +68,23 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
         Ok(())
     }
 
-    /// Removes the outermost items at the end `from`, and adds them at the end `to`. `items` are
-    /// their values, in the order in which they are added. If the ends differ, the list must have
-    /// other items, too.
+    /// Moves the outermost items from the end `from` to the end `to`. `items` holds their values in
+    /// push order. If the ends differ, the list must also contain other items.
     pub fn rotate(&mut self, (from, to): (End, End), items: &[&[u8]]) -> CommandResult {
         let moved = self.outer(from, items.len())?;
         if from == to {
-            // The positions remain. The last item that is added becomes the outermost.
+            // Overwrite the items in place. The last item pushed becomes the outermost.
             for (old, item) in moved.iter().zip(items.iter().rev()) {
                 self.elements.replace(Part::Items, old.suffix(), item)?;
             }
             return Ok(());
         }
-        // `push` may be refused, so it is first.
+        // Push before removing anything, because the push may be rejected.
         self.push(to, items)?;
         self.remove_outer(from, &moved)
     }
 
-    /// Up to `count` items at an end, the outermost first.
+    /// Returns up to `count` items from the given end, outermost first.
     pub fn outer(&mut self, end: End, count: usize) -> Result<Vec<Element>, CommandError> {
         if count == 1
             && let Some(item) = self.elements.at_end(Part::Items, end)?
@@ -99,13 +100,14 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
         self.items(places, end)
     }
 
-    /// Removes `items`, which are the outermost ones at an end.
+    /// Removes `items`, which must be the outermost items at the given end.
     pub fn remove_outer(&mut self, end: End, items: &[Element]) -> CommandResult {
         let Some(inmost) = items.last() else { return Ok(()) };
         let inmost = position_of(inmost)?;
         let (first, last) = self.ends()?;
         items.iter().try_for_each(|item| self.elements.remove(Part::Items, item.suffix()))?;
-        // The next command that needs the outermost item searches from there.
+        // Narrow the cached bounds, so that the next search for the outermost item skips the
+        // removed ones.
         self.elements.cache_ends(Some(match end {
             End::Left => (inmost.saturating_add(1), last),
             End::Right => (first, inmost.saturating_sub(1)),
@@ -120,7 +122,8 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
         self.remove_outer(End::Right, &back)
     }
 
-    /// The items with these indexes, which must exist. With [`End::Right`], in reverse order.
+    /// Returns the items in an index range, which must be within bounds. [`End::Right`] reverses
+    /// their order.
     pub fn items(
         &mut self,
         places: Range<usize>,
@@ -129,7 +132,7 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
         self.elements.copies_at(Part::Items, places, first)
     }
 
-    /// The item with this index, which counts from the end if it is negative.
+    /// Returns the item at `index`. A negative index counts from the end.
     pub fn item(&mut self, index: i64) -> Result<Option<Element>, CommandError> {
         match list::index(index, self.len()?) {
             Some(index) => Ok(self.items(index..index + 1, End::Left)?.pop()),
@@ -137,7 +140,7 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
         }
     }
 
-    /// Up to `most` items that are equal to `item`, beginning at an end.
+    /// Returns up to `most` items equal to `item`, searching from the given end.
     pub fn equal(
         &mut self,
         item: &[u8],
@@ -161,7 +164,8 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
         items.iter().try_for_each(|item| self.elements.remove(Part::Items, item.suffix()))
     }
 
-    /// Inserts an item next to `pivot`, if there is a position between the two neighbors.
+    /// Inserts an item next to `pivot`, provided that there is a free position between `pivot` and
+    /// its neighbor.
     pub fn insert(
         &mut self,
         pivot: &Element,
@@ -188,6 +192,6 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Inserted {
     Yes,
-    /// There is no position between the two neighbors. The whole list must be written again.
+    /// There is no free position between the two neighbors, so the whole list must be rewritten.
     NoRoom,
 }

@@ -1,4 +1,4 @@
-//! Finds items of a list.
+//! Searches a list for items equal to a value, as `LPOS` does.
 
 use aryavarth_types::elements::Part;
 use aryavarth_types::list::{End, Items};
@@ -9,20 +9,20 @@ use crate::handles::elements::Elements;
 /// Maximum number of items in the first read of a large list.
 const FIRST_READ: usize = 32;
 
-/// Which of the items that equal a value are wanted.
+/// Options that select which matching list items a search returns.
 #[derive(Clone, Copy, Debug)]
 pub struct Search {
     pub from: End,
-    /// Number of matches before the first wanted one.
+    /// Number of matches to skip before returning any.
     pub skipped: usize,
-    /// Maximum number of matches.
+    /// Maximum number of matches to return.
     pub most: usize,
     /// Maximum number of items to compare.
     pub compared: usize,
 }
 
 impl Search {
-    /// The indexes of the items that match.
+    /// Returns the indexes of the matching items in a small list.
     pub(super) fn find(&self, items: &Items<'_>, wanted: &[u8]) -> Vec<usize> {
         let compared = items.clone().from_end(self.from).take(self.compared).enumerate();
         let matching = compared.filter(|(_, item)| *item == wanted).map(|(distance, _)| distance);
@@ -30,7 +30,7 @@ impl Search {
         found.map(|distance| self.index(distance, items.len())).collect()
     }
 
-    /// As [`find`](Search::find), for a large list. Reads the items up to the last match only.
+    /// Like [`find`](Search::find), but for a large list. Stops reading once it has enough matches.
     pub(super) fn find_large(
         &self,
         list: &mut Elements<'_, '_, '_>,
@@ -58,7 +58,7 @@ impl Search {
         Ok(found)
     }
 
-    /// The index of the item at this distance from the end where the search begins.
+    /// Converts a distance from the end where the search started into a list index.
     fn index(&self, distance: usize, length: usize) -> usize {
         match self.from {
             End::Left => distance,

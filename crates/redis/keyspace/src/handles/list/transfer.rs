@@ -21,22 +21,22 @@ use crate::handles::collections::{Found, MALFORMED};
 /// How many items a command moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Amount {
-    /// All items if there are fewer.
+    /// Move this many items, or all of them if the list is shorter.
     UpTo(usize),
-    /// Nothing if there are fewer.
+    /// Move exactly this many items, or none if the list is shorter.
     Exactly(usize),
 }
 
-/// The order of the moved items.
+/// The order in which moved items end up in the target list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// That in which they are popped and pushed, one after the other.
+    /// Items are ordered as if they were popped and pushed one at a time.
     OneByOne,
-    /// As in the source.
+    /// Items keep the order that they had in the source list.
     Kept,
 }
 
-/// Which items a command moves, and how.
+/// The parameters for moving items between lists: which ends, how many and in what order.
 #[derive(Clone, Copy, Debug)]
 pub struct Transfer {
     pub from: End,
@@ -46,17 +46,17 @@ pub struct Transfer {
 }
 
 impl Transfer {
-    /// Moves one item.
+    /// Creates a transfer of a single item between the given ends.
     pub fn of_one((from, to): (End, End)) -> Transfer {
         Transfer { from, to, amount: Amount::UpTo(1), order: Order::OneByOne }
     }
 
-    /// Moves the items. Returns them in the order in which they are in the target now; none if the
-    /// source has too few.
+    /// Moves the items and returns them in their order in the target, or nothing if the source has
+    /// too few.
     ///
     /// # Errors
-    /// If a key has a value of another type, or one batch cannot contain the changes. Nothing is
-    /// written then.
+    /// Fails without writing anything if a key holds another type or the changes do not fit into
+    /// one batch.
     pub(super) fn run(
         self,
         cx: &mut Context<'_, '_>,
@@ -73,7 +73,8 @@ impl Transfer {
             return Ok(Vec::new());
         }
         let mut items = items::outermost(cx, &found, (self.from, count))?;
-        // Items that return to the same end one after the other would get the reverse order.
+        // Popping from and pushing to the same side reverses the items, so reverse them beforehand
+        // to keep their order.
         if self.order == Order::Kept && self.from == self.to {
             items.reverse();
         }
@@ -90,7 +91,7 @@ impl Transfer {
         Ok(items)
     }
 
-    /// Pops as many items from one list as it pushes to the other.
+    /// Pushes `items` onto the target list and pops the same number from the source, atomically.
     fn exchange(
         self,
         cx: &mut Context<'_, '_>,
@@ -99,7 +100,7 @@ impl Transfer {
         items: &[&[u8]],
     ) -> CommandResult {
         let other = cx.collections().find_decoded::<List>(target)?;
-        // Checked together, so that both lists are written or neither.
+        // Check both writes together, so that either both lists are written or neither is.
         let lengths = [(target, size(&other, items)), (source, size(&found, &[]))];
         cx.limits().check_all(lengths.into_iter())?;
         cx.write_together(|cx| {
@@ -109,7 +110,7 @@ impl Transfer {
         Ok(())
     }
 
-    /// Moves items within a list of this length.
+    /// Moves items within a single list of `length` items.
     fn rotate(
         self,
         cx: &mut Context<'_, '_>,
@@ -143,22 +144,22 @@ impl Transfer {
     }
 }
 
-/// The number of items of a list.
+/// Returns the number of items in a list.
 fn length(cx: &mut Context<'_, '_>, found: &FoundList) -> Result<usize, CommandError> {
     match found {
         Found::Missing => Ok(0),
         Found::Small(list) => Ok(list.value.count()),
         Found::Large(root) => match LargeList::of(cx, *root).len()? {
-            // Its items may be missing while a backup is restored.
+            // A large list's items may be missing while a backup is being restored.
             0 => Err(MALFORMED),
             length => Ok(length),
         },
     }
 }
 
-/// Number of bytes that are written if `items` are added to a list.
+/// Estimates the number of bytes written when `items` are added to a list.
 fn size(list: &FoundList, items: &[&[u8]]) -> usize {
-    /// Maximum size of the lengths around an item.
+    /// Maximum size of the length fields stored around an item, in bytes.
     const LENGTHS: usize = 10;
     let before = if let Found::Small(list) = list { list.value.stored_len() } else { 0 };
     before + items.iter().map(|item| item.len() + LENGTHS).sum::<usize>()

@@ -1,4 +1,4 @@
-//! Changes elements that a command names.
+//! Modifies the elements that a command specifies by name.
 //!
 //! ```text
 //!  SADD key a        large set    the member a            without a selection
@@ -6,8 +6,8 @@
 //!  SADD key …        small set    the whole set           a selection
 //! ```
 //!
-//! Most commands name one element. A selection of one element takes longer than the search for it:
-//! it builds a collection, and later compares it with the changed one.
+//! Most commands name only one element. Building an in-memory collection for it and comparing that
+//! afterwards would cost more than the lookup itself, so this case has a fast path.
 
 use aryavarth::UnixMillis;
 use aryavarth_types::elements::{Element, MAX_NAME, Part, name, pack_score, suffix, unpack_score};
@@ -24,31 +24,32 @@ use crate::handles::difference::Difference;
 use crate::handles::elements::{Elements, Root};
 use crate::handles::write::Event;
 
-/// The elements whose names a command has passed to [`select_named`](Selections::select_named). Its
-/// functions accept no other names.
+/// The elements loaded by [`select_named`](Selections::select_named). Methods must be called only
+/// with names that were selected.
 pub enum NamedElements<C: Named> {
-    /// The only named element of a large collection, if it had no deadline before the command.
+    /// The fast path for a single element of a large collection that had no deadline before the
+    /// command.
     One(OneElement<C::Content>),
-    /// All other cases.
+    /// The general case, in which the elements are loaded into an in-memory collection.
     Selected(Selection<C>),
 }
 
 /// An element of a large collection, which may be missing.
 pub struct OneElement<V> {
     root: Root,
-    /// The key of its record in the main part.
+    /// The element's storage key in the collection's main part.
     key: Vec<u8>,
-    /// The content before the command. `None` if the element was missing.
+    /// The element's content before the command, or `None` if it did not exist.
     old: Option<V>,
-    /// The content after the command, if `is_changed`. `None` if the element was removed.
+    /// The element's new content, or `None` if it was removed. Valid only if `is_changed` is set.
     new: Option<V>,
     is_changed: bool,
-    /// The deadline that the command gives a field of a hash.
+    /// The expiration time that the command has set, if the element is a hash field.
     deadline: Option<UnixMillis>,
 }
 
 impl<V: AsRef<[u8]>> OneElement<V> {
-    /// The same change as a selection, without the deadline.
+    /// Converts this single-element change into an equivalent selection, ignoring the deadline.
     fn to_selection<C: Named>(&self) -> Result<Selection<C>, CommandError> {
         let gather = |content: Option<&V>| {
             let content = content.map(|content| content.as_ref().to_vec());
@@ -59,7 +60,7 @@ impl<V: AsRef<[u8]>> OneElement<V> {
         Ok(Selection { value: gather(self.content())?, ..before })
     }
 
-    /// The current content. `None` if the element is missing.
+    /// Returns the element's current content, or `None` if it does not exist.
     fn content(&self) -> Option<&V> {
         if self.is_changed { self.new.as_ref() } else { self.old.as_ref() }
     }
@@ -73,7 +74,7 @@ impl<V: AsRef<[u8]>> OneElement<V> {
 }
 
 impl<C: Named> NamedElements<C> {
-    /// Removes elements. Returns how many there were.
+    /// Removes the named elements, and returns how many of them existed.
     pub fn remove<'n>(&mut self, names: impl Iterator<Item = &'n [u8]>) -> usize {
         match self {
             NamedElements::One(element) => names.filter(|_| element.replace(None)).count(),
@@ -86,7 +87,7 @@ impl<C: Named> NamedElements<C> {
 }
 
 impl NamedElements<Set> {
-    /// Returns whether the member is new.
+    /// Adds `member` to the set, and returns whether it is new.
     pub fn add(&mut self, member: &[u8]) -> bool {
         match self {
             NamedElements::One(element) => !element.replace(Some([])),
@@ -96,7 +97,7 @@ impl NamedElements<Set> {
 }
 
 impl NamedElements<Hash> {
-    /// The value and the deadline of a field.
+    /// Returns the value and expiration time of a field.
     pub fn get(&mut self, name: &[u8]) -> Option<(&[u8], Option<UnixMillis>)> {
         match self {
             NamedElements::One(field) => field.content().map(|value| (&value[..], field.deadline)),
@@ -106,7 +107,8 @@ impl NamedElements<Hash> {
         }
     }
 
-    /// Sets a field and its deadline, which `None` removes. Returns whether the field is new.
+    /// Sets a field's value and deadline, where `None` means that it never expires. Returns whether
+    /// the field is new.
     pub fn set(&mut self, name: &[u8], value: &[u8], deadline: Option<UnixMillis>) -> bool {
         match self {
             NamedElements::One(field) => {
@@ -125,7 +127,8 @@ impl NamedElements<Hash> {
         }
     }
 
-    /// Turns `One` into `Selected` if its field has got a deadline: such a field has other records.
+    /// Converts `One` into `Selected` if the field has been given a deadline, because expiring
+    /// fields are stored in different records.
     #[inline]
     pub(in crate::handles) fn select_if_expiring(&mut self) -> CommandResult {
         if let NamedElements::One(field) = self
@@ -145,7 +148,8 @@ impl NamedElements<Hash> {
         }
     }
 
-    /// The names of the fields that [`remove_expired`](NamedElements::remove_expired) removes.
+    /// Returns the names of the fields that [`remove_expired`](NamedElements::remove_expired) would
+    /// remove.
     pub(in crate::handles) fn expired(&self, now: UnixMillis) -> Vec<Vec<u8>> {
         let NamedElements::Selected(fields) = self else { return Vec::new() };
         let expired = fields.value.fields().filter(|it| it.deadline.is_some_and(|at| at <= now));
@@ -160,7 +164,7 @@ impl NamedElements<Hash> {
 }
 
 impl NamedElements<SortedSet> {
-    /// Those of `members` that exist, with their scores.
+    /// Returns each of `members` that exists, together with its score.
     pub fn scores<'m>(&self, members: &[&'m [u8]]) -> Vec<(&'m [u8], f64)> {
         match self {
             NamedElements::One(element) => {
@@ -174,7 +178,7 @@ impl NamedElements<SortedSet> {
         }
     }
 
-    /// As [`SortedSet::add`].
+    /// Adds members or updates their scores, like [`SortedSet::add`].
     pub fn add(&mut self, pairs: &[(&[u8], f64)], condition: Condition) -> Changes {
         let member = match self {
             NamedElements::One(member) => member,
@@ -192,10 +196,10 @@ impl NamedElements<SortedSet> {
         changes
     }
 
-    /// As [`SortedSet::increment`].
+    /// Increments a member's score, like [`SortedSet::increment`].
     ///
     /// # Errors
-    /// [`NotANumber`]; nothing is changed.
+    /// Returns [`NotANumber`] and changes nothing if the new score would be NaN.
     pub fn increment(
         &mut self,
         member: &[u8],
@@ -214,7 +218,7 @@ impl NamedElements<SortedSet> {
 }
 
 impl Selections<'_, '_, '_> {
-    /// The elements with these names of the collection at `key`, for a command that changes them.
+    /// Loads the named elements of the collection at `key` for modification.
     pub(in crate::handles) fn select_named<'n, C: Named>(
         &mut self,
         key: &[u8],
@@ -229,7 +233,7 @@ impl Selections<'_, '_, '_> {
             Found::Large(root) => root,
         };
         let only = if names.len() == 1 { names.next() } else { None };
-        // No element has a longer name.
+        // A name longer than `MAX_NAME` cannot exist in a large collection.
         let Some(only) = only.filter(|name| name.len() <= MAX_NAME) else {
             let names: Vec<&[u8]> = names.collect();
             let value = self.gather(root, Needed::Named(&names))?;
@@ -250,7 +254,7 @@ impl Selections<'_, '_, '_> {
         Ok(NamedElements::One(element))
     }
 
-    /// Writes the changes of named elements, as [`save`](Selections::save) does.
+    /// Writes the modified elements and publishes `event`, like [`save`](Selections::save).
     pub(in crate::handles) fn save_named<C: Named>(
         &mut self,
         key: &[u8],
@@ -288,13 +292,13 @@ impl Selections<'_, '_, '_> {
         if self.can_save(key, root, &difference)? {
             return self.save_difference::<C>(key, root, difference, event);
         }
-        // This writes the whole collection, which may still fit as one record.
+        // Fall back to rewriting the whole collection, which may still fit as a single record.
         self.write_selection(key, &element.to_selection::<C>()?, event)
     }
 }
 
-/// The records of an element of a large collection, in the order of their keys: one in the main
-/// part, and one in [`Named::BY_CONTENT`] if the collection has this part.
+/// Returns the records that store one element, in key order: one in the main part, and one in
+/// [`Named::BY_CONTENT`] if the collection type has that part.
 fn records<'e, C: Named>(
     main_suffix: &'e [u8],
     content: Option<&'e [u8]>,

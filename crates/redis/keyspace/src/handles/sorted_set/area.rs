@@ -1,4 +1,4 @@
-//! The members of a sorted set that a search for points reads.
+//! Loads the members of a sorted set that a geospatial search needs.
 //!
 //! ```text
 //!  small set   all members
@@ -20,17 +20,18 @@ use crate::handles::elements::Elements;
 use crate::handles::ranked::score_suffixes;
 use crate::handles::selection::Needed;
 
-/// A sorted set whose scores are points.
+/// A sorted set whose scores encode geographic coordinates.
 pub struct Points {
-    /// Of a large set, only the members that may be the center.
+    /// The loaded members. For a large set, these are only the candidates for the center of the
+    /// search.
     set: SortedSet,
-    /// `None` if the set is small.
+    /// The collection ID of a large set, or `None` if the set is small.
     large: Option<CollectionId>,
 }
 
 impl Points {
-    /// The sorted set at `key`, for a search. `centers` are the members that may be the center.
-    /// `None` if the set does not exist.
+    /// Opens the sorted set at `key` for a geospatial search, or returns `None` if it does not
+    /// exist. `centers` lists the members that may serve as the center.
     pub fn of(
         cx: &mut Context<'_, '_>,
         key: &[u8],
@@ -46,12 +47,12 @@ impl Points {
         })
     }
 
-    /// A set with each member that may be the center.
+    /// Returns a set that includes every candidate for the center of the search.
     pub fn centers(&self) -> &SortedSet {
         &self.set
     }
 
-    /// A set with all members in `area`, or with `enough` of them.
+    /// Returns a set that includes all members within `area`, or at least `enough` of them.
     pub fn members_in(
         &self,
         cx: &mut Context<'_, '_>,

@@ -12,20 +12,21 @@ use crate::handles::changes::Change;
 use crate::handles::ranked::Ranked;
 use crate::handles::selection::{Needed, Selection};
 
-/// Which members are moved.
+/// Selects the members to move to another sorted set.
 #[derive(Clone, Copy, Debug)]
 pub enum Moved<'a> {
-    /// Up to so many members from an end.
+    /// Up to the given number of members from one end of the set.
     From(End, usize),
-    /// Up to so many members of a span, beginning with the lowest score.
+    /// Up to the given number of members within a range, starting with the lowest score.
     Between(Span<'a>, usize),
-    /// Those of these members that exist, if their presence in the target is as required.
+    /// The named members that exist and satisfy the condition on their presence in the target.
     Named(&'a [&'a [u8]], Presence),
 }
 
-/// Moves members.
+/// Methods that move members between sorted sets.
 impl SortedSetAt<'_, '_, '_> {
-    /// Moves members to the set at `target`, and returns them. Moves none if that is the same set.
+    /// Moves members to the set at `target` and returns them. Nothing is moved if `target` is this
+    /// same set.
     pub fn move_to(
         &mut self,
         target: &[u8],
@@ -43,7 +44,8 @@ impl SortedSetAt<'_, '_, '_> {
         }
     }
 
-    /// Moves the members at some places. They are popped if they are taken from an `end`.
+    /// Moves the members in a rank range. If `end` is given, they are ordered and reported as a pop
+    /// from that end.
     fn move_places(
         &mut self,
         target: &[u8],
@@ -51,7 +53,7 @@ impl SortedSetAt<'_, '_, '_> {
         places: impl Fn(&mut dyn Ranked) -> Result<Range<usize>, CommandError>,
     ) -> Result<Vec<Scored>, CommandError> {
         let is_same = self.key == target;
-        // Of the same set, only the type is checked.
+        // If the source and target are the same key, select nothing and only check its type.
         let places = |set: &mut dyn Ranked| if is_same { Ok(0..0) } else { places(set) };
         let (from, places) = self.cx.selections().select_places(self.key, places)?;
         if is_same || from.is_missing() {
@@ -63,7 +65,7 @@ impl SortedSetAt<'_, '_, '_> {
         if end == Some(End::Max) {
             moved.reverse();
         }
-        // Without members, this only checks the type.
+        // Open the target even if there are no members to move, so that its type is checked.
         let to = self.cx.selections().select::<SortedSet>(target, Needed::Named(&names(&moved)))?;
         self.write_both(from, (target, to), &moved, end.map_or("zrem", End::event))?;
         Ok(moved)
@@ -89,7 +91,7 @@ impl SortedSetAt<'_, '_, '_> {
                 Presence::Absent => place_in_target.is_none(),
                 Presence::Present => place_in_target.is_some(),
             };
-            // A member may be given several times.
+            // Skip duplicates, because the request may name a member more than once.
             if let Some(place) = place
                 && is_admitted
                 && moved_places.insert(place)
@@ -101,8 +103,8 @@ impl SortedSetAt<'_, '_, '_> {
         Ok(moved)
     }
 
-    /// Removes `moved` from this set and adds them to the other. Writes both sets or neither. `event` is the
-    /// keyspace event for this set.
+    /// Atomically removes `moved` from this set and adds those members to the target. `event` is
+    /// the keyspace event for this set.
     fn write_both(
         &mut self,
         mut from: Selection<SortedSet>,
@@ -122,7 +124,7 @@ impl SortedSetAt<'_, '_, '_> {
         self.cx.write_together(|cx| {
             let change = Change::partial(cx, self.key, |it| it.remove_scores(names(moved)));
             cx.selections().save(self.key, &from, change, (KeyEvents::SORTED_SET, event))?;
-            // The target may have all members with the same scores already.
+            // The target may already contain all the members with the same scores.
             if changes.total() == 0 {
                 return Ok(());
             }

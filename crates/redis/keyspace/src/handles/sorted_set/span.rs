@@ -1,4 +1,4 @@
-//! Which members of a sorted set a command is about.
+//! Ranges that select members of a sorted set by rank, score or name.
 
 use std::ops::Range;
 
@@ -8,37 +8,37 @@ use aryavarth_types::sorted_set::interval::Interval;
 use crate::error::CommandError;
 use crate::handles::ranked::Ranked;
 
-/// Members between two bounds.
+/// The members of a sorted set between two bounds.
 #[derive(Clone, Copy, Debug)]
 pub enum Span<'a> {
-    /// The first and the last rank. Negative numbers count from the end.
+    /// An inclusive range of ranks. Negative ranks count from the end.
     Ranks(i64, i64),
     Scores(Interval<f64>),
-    /// By name, for sets whose members all have the same score.
+    /// A lexicographic range, for sets whose members all have the same score.
     Members(Interval<&'a [u8]>),
 }
 
-/// The order of members.
+/// Whether members are traversed in ascending or descending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
     Forward,
     Reverse,
 }
 
-/// A part of a span, in a certain order.
+/// A range of sorted set members with a direction, an offset and a limit, as in `ZRANGE`.
 #[derive(Clone, Copy, Debug)]
 pub struct Slice<'a> {
     pub span: Span<'a>,
-    /// Ranks count in this direction.
+    /// The order of the results, which is also the direction in which ranks are counted.
     pub direction: Direction,
-    /// Number of members that are skipped; all if it is negative. Not for ranks.
+    /// Number of members to skip, or all of them if negative. Ignored for rank ranges.
     pub offset: i64,
-    /// Maximum number of members that follow; all if it is negative. Not for ranks.
+    /// Maximum number of members to return, or no limit if negative. Ignored for rank ranges.
     pub count: i64,
 }
 
 impl Span<'_> {
-    /// The places of the members, which are their ranks from 0.
+    /// Returns the zero-based ranks of the members in this range.
     pub(super) fn places(&self, set: &mut dyn Ranked) -> Result<Range<usize>, CommandError> {
         match self {
             Span::Ranks(start, stop) => Ok(list::resolve(*start, *stop, set.count()?)),
@@ -49,7 +49,8 @@ impl Span<'_> {
 }
 
 impl Slice<'_> {
-    /// The places of the members, which have to be read in the direction of the slice.
+    /// Returns the ascending ranks of the selected members, which the caller must read in the
+    /// slice's direction.
     pub(super) fn places(&self, set: &mut dyn Ranked) -> Result<Range<usize>, CommandError> {
         let places = self.span.places(set)?;
         if let Span::Ranks(..) = self.span {

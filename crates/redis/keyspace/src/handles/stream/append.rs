@@ -1,7 +1,8 @@
-//! Adds an entry to the last piece of a large stream, without opening it.
+//! The fast path for appending an entry to a large stream.
 //!
-//! Most calls of `XADD` change only the state and the last piece, whose key the write queue has
-//! cached. An `OpenStream` would take longer to find that out than this takes to write them.
+//! Most `XADD` calls change only the stream's metadata and its last piece, whose key is cached in
+//! the write queue. Writing these two directly takes less time than an `OpenStream` needs just to
+//! work out what changed.
 
 use aryavarth_settings::KeyEvents;
 use aryavarth_types::elements::{CollectionId, Part, suffix};
@@ -28,23 +29,24 @@ pub enum Missing {
 /// An entry that a client wants to add.
 pub struct NewEntry<'e> {
     pub id: NewId,
-    /// The time of day in milliseconds, for an automatic id.
+    /// The current Unix time in milliseconds, used to generate an automatic ID.
     pub now: u64,
-    /// Names and values in turn.
+    /// The entry's fields, as alternating names and values.
     pub fields: &'e [&'e [u8]],
-    /// How the stream is trimmed afterwards.
+    /// How to trim the stream after adding the entry.
     pub trim: Option<Trim>,
     pub policy: DeletionPolicy,
     pub missing: Missing,
 }
 
-/// The size of new blocks, as the settings say.
+/// Returns the configured size limits for new stream blocks.
 pub fn block_size(cx: &Context<'_, '_>) -> BlockSize {
     let hot = cx.config().hot();
     BlockSize { entries: hot.block_entries(), bytes: hot.block_length() }
 }
 
-/// The last piece of a stream with `count` entries, if it is known and the entry causes no trimming.
+/// Returns the last piece of a stream of `count` entries, if its key is cached and adding `entry`
+/// cannot trigger trimming.
 pub(super) fn last_piece(
     cx: &mut Context<'_, '_>,
     collection: CollectionId,
@@ -82,11 +84,11 @@ pub(super) fn append(
     let value = piece.into_element();
     let piece_key = ElementKey::Block(first_id).key_in(collection);
     Change::partial(cx, key, |it| it.add_entry(id, entry.fields)).write(cx, |cx| {
-        // The root and the owner, which contains the key, may also be written.
+        // Allow for the root and the owner record, which contains the key.
         let bytes = 2 * piece_key.len() + state.len() + value.len() + key.len();
         cx.limits().check_elements(4, bytes)?;
         let mut elements = Elements::of_stream(cx, collection);
-        // The piece is last, so that the next entry can replace it in the open batch.
+        // Write the piece last, so that the next append can overwrite it in the open batch.
         elements.replace(Part::Stream, &ElementKey::State.suffix(), &state)?;
         if first_id == stored_id {
             elements.replace(Part::Stream, suffix(&piece_key), &value)?;

@@ -1,4 +1,5 @@
-//! Gives pending entries of a group to another consumer.
+//! Transfers ownership of a group's pending entries to another consumer, as `XCLAIM` and
+//! `XAUTOCLAIM` do.
 
 use aryavarth_types::stream::{Entry, Group, Groups, Pending, StreamId};
 
@@ -10,25 +11,27 @@ use crate::error::{CommandError, CommandResult};
 /// Number of pending entries that [`GroupAt::claim_from`] checks for each entry that it may return.
 const ATTEMPTS: usize = 10;
 
-/// How entries are claimed. Times are in milliseconds.
+/// Options for claiming pending entries. Times are in milliseconds.
 #[derive(Clone, Copy)]
 pub struct Claim {
     pub min_idle: i64,
-    /// Also claims entries that are not pending.
+    /// Whether to claim entries even if they are not pending.
     pub is_forced: bool,
-    /// Also makes ids pending whose entries were deleted.
+    /// Whether to make an ID pending even if its entry has been deleted.
     pub keeps_deleted: bool,
-    /// Whether the consumer gets the fields. Only that counts as a delivery.
+    /// Whether the consumer receives the entries' fields. Only then is the delivery count
+    /// incremented.
     pub is_delivery: bool,
     pub delivered_at: i64,
-    /// Replaces the number of deliveries.
+    /// If set, overrides the delivery count of each claimed entry.
     pub deliveries: Option<i64>,
-    /// Raises the last id of the group.
+    /// The group's last delivered ID is raised to this value if it is lower.
     pub last_id: StreamId,
 }
 
 impl Claim {
-    /// Delivers entries that have been idle for `min_idle`.
+    /// Creates options that claim and deliver the entries that have been idle for at least
+    /// `min_idle`.
     pub fn new(min_idle: i64, now: i64) -> Claim {
         let is_forced = false;
         let is_delivery = true;
@@ -48,7 +51,8 @@ impl Claim {
 }
 
 impl GroupAt<'_, '_, '_> {
-    /// Gives entries to a consumer, and calls `take` with each of them.
+    /// Transfers the entries in `ids` to `consumer`, and calls `take` with each one that is
+    /// claimed.
     pub fn claim(
         &mut self,
         consumer: &[u8],
@@ -68,8 +72,9 @@ impl GroupAt<'_, '_, '_> {
         claimant.save(self)
     }
 
-    /// As [`claim`](GroupAt::claim), for up to `count` pending entries from an id on. Returns the id
-    /// to go on from, or `0-0`, and the ids that were pending although their entries are gone.
+    /// Like [`claim`](GroupAt::claim), but claims up to `count` pending entries starting at `from`.
+    /// Returns the ID to resume from, or `0-0` at the end, and the pending IDs whose entries had
+    /// been deleted.
     pub fn claim_from(
         &mut self,
         consumer: &[u8],
@@ -103,10 +108,10 @@ impl GroupAt<'_, '_, '_> {
     }
 }
 
-/// The result of a claim of one entry.
+/// The outcome of trying to claim one entry.
 enum Attempt {
     Claimed,
-    /// The stream no longer has the entry, so it is no longer pending.
+    /// The entry was deleted from the stream, so it has been removed from the pending list.
     Gone,
     Unchanged,
 }
@@ -116,7 +121,7 @@ struct Claimant {
     found: OpenStream,
     others: Groups,
     group: Group,
-    /// The place of the consumer in the group.
+    /// The index of the consumer within its group.
     consumer: usize,
     now: i64,
     is_changed: bool,

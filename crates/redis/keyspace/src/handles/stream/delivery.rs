@@ -1,7 +1,7 @@
-//! Loads what `XREADGROUP` delivers to a consumer.
+//! Loads the entries that `XREADGROUP` delivers to a consumer.
 //!
-//! The command may read a stream twice, so these functions keep its changed copy of the groups
-//! up to date.
+//! One command may read the same stream twice, so these functions keep its modified copy of the
+//! consumer groups up to date.
 
 use aryavarth_types::stream::{Groups, StreamId};
 
@@ -45,7 +45,7 @@ impl OpenStream {
         Ok(())
     }
 
-    /// Loads up to `count` entries from the first id that a group has not read.
+    /// Loads up to `count` entries, starting at the first ID that a group has not read.
     fn load_new(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -54,12 +54,14 @@ impl OpenStream {
         count: usize,
     ) -> CommandResult {
         self.load_range(cx, EntryRange::starting_at(from, count))?;
-        // The count of read entries depends on the first entry, unless the group has passed it.
+        // The group's entries-read counter depends on the stream's first entry, unless the group
+        // has already read past it.
         if self.value.first().is_none_or(|entry| entry.id >= from) {
             self.load_first(cx)?;
         }
         let ids = self.value.range(from, StreamId::MAX).take(count).map(|entry| entry.id);
-        // They may be pending already: `XGROUP SETID` can lower the last id.
+        // These entries may already be pending, because `XGROUP SETID` can move the group's last ID
+        // backwards.
         match ids.enumerate().last() {
             None => Ok(()),
             Some((0, only)) => self.load_pending_ids(cx, group, &[only]),
@@ -69,8 +71,9 @@ impl OpenStream {
         }
     }
 
-    /// Loads the entries that a consumer may claim, and adds them to `groups`. Returns whether the
-    /// stream has got an index of its pending entries, and should be saved for that alone.
+    /// Loads the entries that a consumer may claim into `groups`. Returns whether this built an
+    /// index of the pending entries, in which case the stream should be saved even if nothing is
+    /// claimed.
     pub(super) fn load_claimable(
         &mut self,
         cx: &mut Context<'_, '_>,

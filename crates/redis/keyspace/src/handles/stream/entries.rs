@@ -1,4 +1,5 @@
-//! Loads the entries of a stream, which are stored in pieces of blocks.
+//! Loads the entries of a large stream, which are grouped into blocks that are stored as several
+//! pieces each.
 
 use aryavarth_types::list::End;
 use aryavarth_types::stream::{Block, ElementKey, StreamId};
@@ -9,12 +10,14 @@ use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::handles::elements::Elements;
 
-/// Typical number of entries of a piece, and the most pieces that a range reads in its first step.
+/// Typical number of entries in a stored piece. `MOST_EXPECTED` limits how many pieces the first
+/// read of a range fetches.
 const ENTRIES_OF_PIECE: usize = 3;
 const MOST_EXPECTED: usize = 64;
 
 impl OpenStream {
-    /// As [`each_piece`], which has no pieces if the stream is small.
+    /// Visits this stream's stored pieces using [`each_piece`]. Does nothing if the stream is
+    /// small.
     pub(super) fn each_piece(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -26,7 +29,7 @@ impl OpenStream {
         each_piece(&mut Elements::of_stream(cx, id), start, expected, |piece| take(self, piece))
     }
 
-    /// Loads the piece with this first id. `None` if it does not exist.
+    /// Loads the piece that starts at `first_id`, or returns `None` if there is none.
     fn load_piece(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -36,7 +39,7 @@ impl OpenStream {
         Ok(self.value.piece_at(first_id).filter(|piece| piece.first_id == first_id))
     }
 
-    /// Loads the last piece that does not begin after `id`.
+    /// Loads the last piece that starts at or before `id`.
     pub(super) fn load_piece_at(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -55,10 +58,12 @@ impl OpenStream {
         })
     }
 
-    /// Loads the piece with the first entry. Called before the command deletes entries.
+    /// Loads the piece that contains the first entry. Must be called before the command deletes any
+    /// entries.
     pub(super) fn load_first(&mut self, cx: &mut Context<'_, '_>) -> CommandResult {
         let Some(id) = self.id() else { return Ok(()) };
-        // A summary takes time to compute, and only a writer needs it anyway.
+        // Read-only commands skip the cached summary, which is costly to compute and otherwise
+        // needed only by writers.
         if !cx.spec.may_write() {
             return self.load_range(cx, EntryRange::starting_at(StreamId::MIN, 1));
         }
@@ -80,13 +85,13 @@ impl OpenStream {
         Elements::of_stream(cx, id).update_summary(|summary| summary.first_piece = first)
     }
 
-    /// Loads the piece with the last entry, and those after it.
+    /// Loads the piece that contains the last entry, and any pieces after it.
     pub(super) fn load_last(&mut self, cx: &mut Context<'_, '_>) -> CommandResult {
         let first = EntryRange::starting_at(StreamId::MIN, 1);
         self.load_range(cx, EntryRange { end: End::Right, ..first })
     }
 
-    /// Caches which piece is the last one. Called after an entry was added.
+    /// Caches the ID of the stream's last piece after an entry has been added.
     pub(super) fn cache_last(&self, cx: &mut Context<'_, '_>) -> CommandResult {
         match (self.id(), self.value.piece_at(StreamId::MAX)) {
             (Some(id), Some(last)) => cache_last(&mut Elements::of_stream(cx, id), last.first_id),
@@ -94,7 +99,7 @@ impl OpenStream {
         }
     }
 
-    /// Loads all pieces of the first block that does not begin before `from`.
+    /// Loads all pieces of the first block that starts at or after `from`.
     pub(super) fn load_block(&mut self, cx: &mut Context<'_, '_>, from: StreamId) -> CommandResult {
         let mut begun = 0;
         self.each_piece(cx, (from, End::Left), PIECES_OF_BLOCK, |stream, piece| {
@@ -106,7 +111,7 @@ impl OpenStream {
         })
     }
 
-    /// Loads the piece that has the entry with this id, if there is one.
+    /// Loads the piece that contains the entry `id`, if there is one.
     pub(super) fn load_entry(&mut self, cx: &mut Context<'_, '_>, id: StreamId) -> CommandResult {
         if self.is_large() && self.value.entry(id).is_none() {
             self.load_piece_at(cx, id)?;
@@ -141,7 +146,7 @@ impl OpenStream {
         Ok(())
     }
 
-    /// Loads the pieces that have the entries of a range.
+    /// Loads the pieces that contain the entries in `range`.
     pub(super) fn load_range(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -167,7 +172,8 @@ impl OpenStream {
     }
 }
 
-/// Subtracts the entries of a piece from a range. Returns whether the range needs the next piece.
+/// Deducts a piece's matching entries from the range's remaining count, and returns whether another
+/// piece is needed.
 fn pass(range: &mut EntryRange, piece: &Block<'_>) -> bool {
     let mut last = None;
     for entry in piece.live_entries() {

@@ -1,4 +1,4 @@
-//! A consumer group of the stream at a key.
+//! The handle through which commands modify a stream's consumer group.
 
 use aryavarth_types::stream::{Group, Groups, StreamId};
 use aryavarth_write_path::planted;
@@ -14,12 +14,13 @@ const NO_STREAM: CommandError = CommandError::text(
 );
 const EXISTS: CommandError = CommandError::text("BUSYGROUP Consumer Group name already exists");
 
-/// A consumer group, which may not exist. Created by [`StreamAt::group`](super::StreamAt::group).
+/// A handle to a consumer group, which may not exist. Created by
+/// [`StreamAt::group`](super::StreamAt::group).
 ///
-/// Each function has the errors and the events of the Redis command that does the same. If it fails,
-/// nothing was written; for several writes, use [`write_together`](Context::write_together).
-/// Redis checks some arguments only after it has found the group, so a function gets a closure
-/// that parses them.
+/// Each method returns the errors and publishes the events of the equivalent Redis command. A
+/// failed write has no effect; use [`write_together`](Context::write_together) to make several
+/// writes atomic. Redis validates some arguments only after it has found the group, so methods take
+/// closures that parse them lazily.
 pub struct GroupAt<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],
@@ -27,8 +28,8 @@ pub struct GroupAt<'h, 'c, 's> {
 }
 
 impl GroupAt<'_, '_, '_> {
-    /// Creates the group. It reads after the id that `last_id` returns for the last id of the stream.
-    /// `entries_read` counts the entries up to there; `None` if that is unknown.
+    /// Creates the group. `last_id` maps the stream's last ID to the ID after which the group
+    /// starts reading. `entries_read` is the number of entries up to that ID, or `None` if unknown.
     pub fn create(
         &mut self,
         last_id: impl FnOnce(StreamId) -> Result<StreamId, CommandError>,
@@ -45,8 +46,8 @@ impl GroupAt<'_, '_, '_> {
         self.save(found, groups, Some("xgroup-create"))
     }
 
-    /// Sets the id after which the group reads. The arguments are as in [`create`](GroupAt::create),
-    /// so `None` makes the count unknown.
+    /// Sets the ID after which the group reads. The arguments are the same as for
+    /// [`create`](GroupAt::create), so `None` resets the entries-read counter to unknown.
     pub fn set_last_id(
         &mut self,
         last_id: impl FnOnce(StreamId) -> Result<StreamId, CommandError>,
@@ -79,8 +80,8 @@ impl GroupAt<'_, '_, '_> {
         Ok(event.is_some())
     }
 
-    /// Removes a consumer with its pending entries, and returns their number; 0 if there is no such
-    /// consumer. Fails with `NOGROUP` without the group.
+    /// Removes a consumer and returns how many pending entries it had, or 0 if it did not exist.
+    /// Fails with `NOGROUP` if the group does not exist.
     pub fn remove_consumer(&mut self, consumer: &[u8]) -> Result<usize, CommandError> {
         let (mut found, mut groups) = self.open(Needed::Group(self.name), Missing::Leave)?;
         self.among(&mut groups)?;
@@ -92,7 +93,8 @@ impl GroupAt<'_, '_, '_> {
         Ok(pending.unwrap_or(0))
     }
 
-    /// Removes pending entries, and returns how many; 0 without the group.
+    /// Acknowledges pending entries and returns how many were removed, or 0 if the group does not
+    /// exist.
     pub fn acknowledge(
         &mut self,
         ids: impl FnOnce() -> Result<Vec<StreamId>, CommandError>,
@@ -109,7 +111,8 @@ impl GroupAt<'_, '_, '_> {
         Ok(acknowledged)
     }
 
-    /// The stream, and its [taken](OpenStream::take_groups) groups with the needed part.
+    /// Opens the stream, loads the `needed` part, and [takes out](OpenStream::take_groups) its
+    /// groups for modification.
     fn open(
         &mut self,
         needed: Needed<'_>,
@@ -139,8 +142,8 @@ impl GroupAt<'_, '_, '_> {
     }
 }
 
-/// The place of a consumer in its group. Adds the consumer if it is missing, and then also returns
-/// the event for that.
+/// Returns the index of a consumer in its group, adding it if necessary. For a new consumer, also
+/// returns the keyspace event to publish.
 pub(super) fn enter(group: &mut Group, name: &[u8], now: i64) -> (usize, Option<&'static str>) {
     match group.find(name) {
         Ok(place) => (place, None),
@@ -151,11 +154,12 @@ pub(super) fn enter(group: &mut Group, name: &[u8], now: i64) -> (usize, Option<
     }
 }
 
-/// Precision, in milliseconds, of the time at which a consumer was last seen. With a higher one, a
-/// consumer that polls without result would write the stream each time.
+/// Granularity of a consumer's last-seen time, in milliseconds. If it were finer, every empty poll
+/// would write to the stream.
 const SEEN_PRECISION: i64 = 1000;
 
-/// Notes that a consumer was seen. Returns whether the stream should be written for that alone.
+/// Updates a consumer's last-seen time, and returns whether it has advanced enough to justify a
+/// write.
 pub(super) fn note_seen(group: &mut Group, consumer: usize, now: i64) -> bool {
     let before = std::mem::replace(&mut group.consumers[consumer].seen_at, now);
     now.saturating_sub(before) >= SEEN_PRECISION

@@ -17,11 +17,11 @@ use crate::handles::collections::MALFORMED;
 use crate::handles::elements::Elements;
 use crate::random::random;
 
-/// Maximum number of pending entries whose order one command adds.
+/// Maximum number of pending entries for which one command builds the delivery-time index.
 const MOST_ORDERED_AT_ONCE: usize = 1000;
 
 impl OpenStream {
-    /// The collection of a large stream, and the pending list of one of its loaded groups.
+    /// Returns the collection ID of a large stream and the pending list of a loaded group.
     fn stored_list<'g>(&self, group: &'g [u8]) -> Option<(CollectionId, PendingList<'g>)> {
         Some((self.id()?, self.value.pending_list(group)?))
     }
@@ -103,7 +103,7 @@ impl OpenStream {
         let mut from = range.from;
         if let Some(consumer) = range.consumer {
             self.load_consumer(cx, group, consumer)?;
-            // The search ends at the last entry of the consumer.
+            // Use the consumer's pending count to stop the scan at its last entry.
             let (count, first) = self.value.pending_of(group, consumer);
             (missing, from) = (missing.min(count), from.max(first));
         }
@@ -114,8 +114,8 @@ impl OpenStream {
         })
     }
 
-    /// Loads a group with all consumers, and with the first `count` pending entries of each. They
-    /// contain the first ones of the group.
+    /// Loads a group with all its consumers and the first `count` pending entries of each, which
+    /// include the first `count` of the whole group.
     pub(super) fn load_first_pending(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -135,8 +135,8 @@ impl OpenStream {
         })
     }
 
-    /// Loads a group with the pending entries from one id to another that `choose` wants. It also
-    /// returns whether to go on.
+    /// Loads a group and selected pending entries with IDs in `from..=to`. For each entry, `choose`
+    /// returns whether to load it and whether to continue.
     fn load_some_pending(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -166,7 +166,8 @@ impl OpenStream {
         self.insert_pending(cx, group, found)
     }
 
-    /// Adds pending entries that were read, after their consumers.
+    /// Adds pending entries read from the store to the in-memory stream, loading their consumers
+    /// first.
     fn insert_pending(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -181,8 +182,8 @@ impl OpenStream {
         found.into_iter().try_for_each(|(suffix, value)| self.insert_value(suffix, value))
     }
 
-    /// Loads a group with the idle pending entries, up to `range.count`: those with the oldest
-    /// delivery. If none is idle, loads only the one with the oldest delivery.
+    /// Loads a group and up to `range.count` idle pending entries, least recently delivered first.
+    /// If none is idle, loads only the least recently delivered entry.
     pub(super) fn load_idle(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -213,7 +214,7 @@ impl OpenStream {
         }
         let (from, to) = list.entry_keys(StreamId::MIN, StreamId::MAX);
         let mut walk = elements.walk(Part::Stream, &from, Some(&to), End::Left);
-        // In the order of deliveries.
+        // `oldest` keeps the best candidates so far, sorted by delivery time.
         let mut oldest = BTreeSet::new();
         let mut all = Vec::new();
         while let Some(element) = walk.next(&mut elements)? {
@@ -237,8 +238,8 @@ impl OpenStream {
         self.load_pending_ids(cx, group, &ids)
     }
 
-    /// Adds the order of all pending entries of a group, so that the next command finds those with
-    /// the oldest delivery.
+    /// Builds an index of a group's pending entries by delivery time, so that later commands can
+    /// find the oldest ones without a scan.
     fn order_pending(&mut self, group: &[u8], all: &[(i64, StreamId)]) {
         let Some(list) = self.value.pending_list(group) else { return };
         let Some(large) = &mut self.large else { return };
@@ -246,7 +247,7 @@ impl OpenStream {
             return;
         }
         for (at, id) in all {
-            // Those of loaded entries follow from the entries.
+            // Skip loaded entries, whose index records are derived when the stream is saved.
             if !large.loaded.contains_key(&ElementKey::Pending(list, *id).suffix()) {
                 large.added.insert(ElementKey::Delivery(list, *at, *id).suffix());
             }
@@ -254,7 +255,7 @@ impl OpenStream {
         self.value.set_ordered(group);
     }
 
-    /// Loads a group with the pending entries that have these ids.
+    /// Loads a group and its pending entries with the given IDs.
     pub(super) fn load_pending_ids(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -277,7 +278,7 @@ impl OpenStream {
         self.insert_pending(cx, group, found)
     }
 
-    /// Loads a group with all consumers, and its first and its last pending entry.
+    /// Loads a group with all its consumers and its first and last pending entries.
     pub(super) fn load_pending_ends(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -289,7 +290,7 @@ impl OpenStream {
         let behind = ElementKey::Pending(list, StreamId::MAX).behind();
         let mut elements = Elements::of_stream(cx, id);
         let last = elements.neighbor(Part::Stream, &behind, End::Right)?;
-        // Without pending entries, this is another element.
+        // If the group has no pending entries, the search finds an unrelated element.
         let is_pending = |last: &Element| match ElementKey::parse(last.suffix()) {
             Some(ElementKey::Pending(other, _)) => other == list,
             _ => false,
@@ -297,8 +298,8 @@ impl OpenStream {
         last.filter(is_pending).map_or(Ok(()), |last| self.insert(last))
     }
 
-    /// Removes a group with its consumers and pending entries. Returns whether it existed. Loads
-    /// what it needs.
+    /// Removes a group with its consumers and pending entries, and returns whether it existed.
+    /// Nothing needs to be loaded beforehand.
     pub fn remove_group(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -314,8 +315,8 @@ impl OpenStream {
         Ok(existed)
     }
 
-    /// Removes a consumer with its pending entries, and returns their number. `None` if there is no
-    /// such consumer. Loads what it needs.
+    /// Removes a consumer and returns how many pending entries it had, or `None` if it does not
+    /// exist. Nothing needs to be loaded beforehand.
     pub fn remove_consumer(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -331,8 +332,8 @@ impl OpenStream {
         Ok(Some(pending))
     }
 
-    /// Removes all consumers and pending entries of a loaded group, however many there are. The
-    /// caller must also remove the group, or give it another generation.
+    /// Marks all consumers and pending entries of a loaded group for background removal. The caller
+    /// must also remove the group or give it a new generation.
     fn remove_pending_list(&mut self, cx: &mut Context<'_, '_>, group: &[u8]) -> CommandResult {
         if self.stored_in_list(cx, group)? > 0
             && let Some(list) = self.value.pending_list(group)
@@ -343,7 +344,7 @@ impl OpenStream {
         Ok(())
     }
 
-    /// Number of elements for the consumers and pending entries of a loaded group.
+    /// Returns the number of elements that store a loaded group's consumers and pending entries.
     fn stored_in_list(
         &self,
         cx: &mut Context<'_, '_>,
@@ -355,8 +356,8 @@ impl OpenStream {
         Ok(elements.count_between(Part::Stream, &from, Some(&to))? as usize)
     }
 
-    /// Loads a group from which a consumer will be removed, with its pending entries. If the rest of
-    /// the group is far smaller, loads that instead, and moves it to a new list.
+    /// Loads the pending entries of a consumer that is about to be removed. If the rest of the
+    /// group is much smaller, loads that instead and moves it to a new pending list.
     fn load_for_removal(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -366,7 +367,8 @@ impl OpenStream {
         self.load_consumer(cx, group, consumer)?;
         let (own, _) = self.value.pending_of(group, consumer);
         let others = self.stored_in_list(cx, group)?.saturating_sub(own + 1);
-        // To move an entry, two elements are written.
+        // Moving an entry to a new list writes two elements, so it costs twice as much as removing
+        // one.
         if own <= 2 * others + 2 {
             let range = PendingRange { consumer: Some(consumer), ..PendingRange::ALL };
             return self.load_pending(cx, group, &range);

@@ -1,4 +1,4 @@
-//! What a command must load of a stream before it uses it.
+//! Specifies which parts of a stream a command must load before using them.
 
 use aryavarth_types::list::End;
 use aryavarth_types::stream::StreamId;
@@ -8,7 +8,7 @@ use super::{OpenStream, PendingRange};
 use crate::Context;
 use crate::error::CommandResult;
 
-/// Up to `count` entries from one id to another, both included, beginning at an end.
+/// Selects up to `count` entries with IDs in `from..=to`, starting from the given end.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryRange {
     pub from: StreamId,
@@ -18,28 +18,29 @@ pub struct EntryRange {
 }
 
 impl EntryRange {
-    /// The first `count` entries from an id on.
+    /// Selects the first `count` entries whose IDs are at least `from`.
     pub fn starting_at(from: StreamId, count: usize) -> EntryRange {
         EntryRange { from, to: StreamId::MAX, count, end: End::Left }
     }
 }
 
-/// A part of a stream that a command reads or changes.
+/// A part of a stream that a command must load in order to read or modify it.
 ///
-/// Only the length, `last_id`, `max_deleted_id` and `entries_added` are always present. For all
-/// else:
+/// Only the length, `last_id`, `max_deleted_id` and `entries_added` are always present. Everything
+/// else follows these rules:
 ///
-/// 1. Load what you read, change or remove. Also load an id or a name before you add it, as it may
-///    exist. What was not loaded looks absent, but only in a large stream: test with one.
-/// 2. More than you asked for may be present, so select by id or name again.
+/// 1. Load whatever you read, change or remove, and load an ID or name before adding it, because it
+///    may already exist. Unloaded parts look absent only in a large stream, so test with one.
+/// 2. More may be loaded than you asked for, so filter by ID or name again.
 /// 3. Load groups, consumers and pending entries before `OpenStream::groups` copies them. Entries
 ///    can be loaded at any time.
 ///
-/// A variant that begins with `&[u8]` names a group, and loads that group too. A pending
-/// entry comes with its consumer, but without the entry that it refers to.
+/// If a variant's first field is a `&[u8]`, it names a group, which is loaded too. A pending entry
+/// is loaded with its consumer, but without the stream entry that it refers to.
 #[derive(Clone, Copy, Debug)]
 pub enum Needed<'n> {
-    /// Also needed for an [`Extent`](aryavarth_types::stream::Extent), which computes the lag.
+    /// The first entry, which an [`Extent`](aryavarth_types::stream::Extent) also needs to compute
+    /// a group's lag.
     FirstEntry,
     LastEntry,
     /// Entries that the command may delete.
@@ -47,28 +48,29 @@ pub enum Needed<'n> {
     Range(EntryRange),
     /// A group without its consumers and pending entries.
     Group(&'n [u8]),
-    /// All groups, in the same way.
+    /// All groups, without their consumers and pending entries.
     Groups,
-    /// All groups, with the numbers of their consumers and pending entries.
+    /// All groups, with their consumer and pending entry counts.
     GroupTotals,
-    /// The consumer with this name, and the number of its pending entries.
+    /// One named consumer of a group, with its pending entry count.
     Consumer(&'n [u8], &'n [u8]),
-    /// All consumers, in the same way.
+    /// All consumers of a group, with their pending entry counts.
     Consumers(&'n [u8]),
     Pending(&'n [u8], &'n [StreamId]),
     PendingRange(&'n [u8], &'n PendingRange<'n>),
-    /// All consumers, and the first and the last pending entry.
+    /// All consumers of a group, and its first and last pending entries.
     PendingEnds(&'n [u8]),
-    /// All groups and consumers, with the first so many pending entries of each.
+    /// All groups and consumers, each with up to this many of its first pending entries.
     FirstPending(usize),
-    /// All groups, with their pending entries that have these ids.
+    /// All groups, with any pending entries that refer to the given IDs.
     References(&'n [StreamId]),
-    /// The numbers of idempotent producers and their messages at this time of day.
+    /// The counts of idempotent producers and their unexpired messages at the given Unix time.
     MessageTotals(u64),
 }
 
 impl OpenStream {
-    /// Adds a part of the stream to `value`, if it exists. Keeps the changes of the command.
+    /// Loads a part of the stream into `value`, if it exists, without overwriting the command's
+    /// changes.
     #[inline]
     pub fn load(&mut self, cx: &mut Context<'_, '_>, needed: Needed<'_>) -> CommandResult {
         match needed {

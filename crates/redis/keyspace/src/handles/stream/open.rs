@@ -1,4 +1,5 @@
-//! A stream in memory: remembers which elements were loaded, and writes those that have changed.
+//! A partially loaded stream, which tracks the elements that were read and writes back those that
+//! changed.
 
 use std::borrow::Cow;
 use std::collections::btree_map::Entry;
@@ -19,42 +20,45 @@ use crate::handles::difference::Difference;
 use crate::handles::elements::{Elements, Root};
 use crate::handles::remainder::{self, MANY_REMOVALS, TOMBSTONE};
 
-/// A stream that a command changes: [`load`](OpenStream::load), change `value`, then
+/// A stream opened for modification. Call [`load`](OpenStream::load), modify `value`, and then call
 /// [`save`](OpenStream::save). The default is a new, empty stream.
 #[derive(Debug, Default)]
 pub(super) struct OpenStream {
-    /// May lack all that was not loaded: see [`Needed`](super::Needed).
+    /// The in-memory stream, which may lack any part that has not been loaded. See
+    /// [`Needed`](super::Needed).
     pub value: Stream<'static>,
     expires_at: Option<UnixMillis>,
-    /// `None` if the stream is small or new.
+    /// Tracks the loaded elements of a large stream. `None` if the stream is small or new.
     pub(super) large: Option<Large>,
-    /// Whether the key had the stream before.
+    /// Whether the stream existed before this command.
     exists: bool,
-    /// `None` if the stream is new, or changes are not described.
+    /// An unmodified copy from which the change is described to replicas. `None` if the stream is
+    /// new or no description is needed.
     pub(super) unchanged: Option<Box<Loaded>>,
 }
 
-/// What a command has loaded of a stream, without its changes.
+/// The loaded parts of a stream as they were before the command modified them.
 #[derive(Debug, Default)]
 pub(in crate::handles) struct Loaded {
     pub stream: Stream<'static>,
-    /// How the command trims it. It need not load the entries that it removes, unless there may be gaps.
+    /// The policy with which the command trims the stream, if it does. Trimmed entries need not be
+    /// loaded unless the policy can leave gaps.
     pub trimming: Option<DeletionPolicy>,
 }
 
 #[derive(Debug)]
 pub(super) struct Large {
     pub id: CollectionId,
-    /// The loaded elements by suffix, as they are stored. Blocks have no value here: the stream
-    /// contains it, and knows whether it has changed.
+    /// The stored values of the loaded elements, by key suffix. Blocks map to an empty value,
+    /// because the stream itself holds their contents and tracks changes to them.
     pub loaded: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// The suffixes of other elements that the command adds. They have no value.
+    /// The key suffixes of additional marker elements, with empty values, that the command writes.
     pub added: BTreeSet<Vec<u8>>,
 }
 
 impl Large {
-    /// What replaces the loaded elements, in the order of the suffixes. `None` if the stream must
-    /// be one record.
+    /// Returns the elements that replace the loaded ones, sorted by suffix, or `None` if the stream
+    /// must be stored as one record.
     fn new_elements<'s>(&self, stream: &'s Stream<'static>) -> Option<Vec<LoadedElement<'s>>> {
         let mut elements = stream.loaded_elements()?;
         elements.extend(self.added.iter().map(|suffix| (suffix.clone(), Cow::default())));
@@ -70,8 +74,8 @@ impl Large {
         Difference::between(old, new)
     }
 
-    /// Whether the rest of the stream should be written instead of the tombstones for `removals`
-    /// elements, because disk space is short.
+    /// Returns whether disk space is low and rewriting the rest of the stream takes less of it than
+    /// `removals` tombstones.
     fn prefers_remainder(
         &self,
         cx: &mut Context<'_, '_>,
@@ -94,7 +98,7 @@ impl Large {
     }
 }
 
-/// A large stream of which only the state is loaded.
+/// Reads only the metadata of a large stream, without any entries or groups.
 pub(super) fn read_state(
     cx: &mut Context<'_, '_>,
     id: CollectionId,
@@ -103,7 +107,7 @@ pub(super) fn read_state(
     Elements::of_stream(cx, id).read(&key, Stream::of_state)?.flatten().ok_or(MALFORMED)
 }
 
-/// Corrects the cached last piece after a write, which may have split that piece.
+/// Updates the cached ID of the last piece after a write, which may have split that piece.
 fn follow_split(
     elements: &mut Elements<'_, '_, '_>,
     written: &[LoadedElement<'_>],
@@ -133,14 +137,14 @@ impl OpenStream {
         Ok(Some(found.for_change(cx)))
     }
 
-    /// A large stream with its [state](read_state), only for reading.
+    /// Opens a large stream read-only, from its [metadata](read_state).
     pub(super) fn of_state(root: Root, value: Stream<'static>) -> OpenStream {
         let Root { id, expires_at, .. } = root;
         let large = Some(Large { id, loaded: BTreeMap::new(), added: BTreeSet::new() });
         OpenStream { value, expires_at, large, ..OpenStream::default() }
     }
 
-    /// Remembers a stored stream as it is, so that it can be changed and saved.
+    /// Captures the stream's stored state, so that it can be modified and saved.
     pub(super) fn for_change(mut self, cx: &Context<'_, '_>) -> OpenStream {
         self.exists = true;
         if let Some(large) = &mut self.large {
@@ -152,7 +156,7 @@ impl OpenStream {
         self
     }
 
-    /// Whether each element of the stream is a record.
+    /// Returns whether the stream is split into elements rather than stored as one record.
     pub(super) fn is_large(&self) -> bool {
         self.large.is_some()
     }
@@ -178,13 +182,14 @@ impl OpenStream {
         }
     }
 
-    /// Adds an element that was read. Ignores it if it was loaded before, as the command may have
-    /// changed it.
+    /// Adds an element read from the store. An element that is already loaded is ignored, because
+    /// the command may have modified it.
     pub(super) fn insert(&mut self, element: Element) -> CommandResult {
         self.insert_value(element.suffix().to_vec(), element.value)
     }
 
-    /// As [`insert`](OpenStream::insert), with the suffix and the value of the element.
+    /// Like [`insert`](OpenStream::insert), but takes the element's key suffix and value
+    /// separately.
     pub(super) fn insert_value(&mut self, suffix: Vec<u8>, mut value: Vec<u8>) -> CommandResult {
         let Some(large) = &mut self.large else { return Ok(()) };
         if let Entry::Vacant(place) = large.loaded.entry(suffix) {
@@ -194,7 +199,8 @@ impl OpenStream {
             self.value.insert(place.key(), &mut value).ok_or(MALFORMED)?;
             let delivery = self.value.delivery_of(place.key(), &value);
             place.insert(value);
-            // The element exists, unless this command adds it.
+            // The entry's delivery index record is already stored, unless this command is building
+            // the index.
             if let Some(delivery) = delivery.filter(|delivery| !large.added.remove(delivery)) {
                 large.loaded.insert(delivery, Vec::new());
             }
@@ -202,7 +208,7 @@ impl OpenStream {
         Ok(())
     }
 
-    /// As [`insert`](OpenStream::insert), for a piece of a block.
+    /// Like [`insert`](OpenStream::insert), but for a piece of a block of entries.
     pub(super) fn insert_piece(&mut self, piece: Block<'_>) {
         let Some(large) = &mut self.large else { return };
         if large.loaded.insert(ElementKey::Block(piece.first_id).suffix(), Vec::new()).is_none() {
@@ -214,19 +220,20 @@ impl OpenStream {
         }
     }
 
-    /// Moves the loaded groups out. [`Stream::put_groups`] must move them back before the stream is
-    /// saved, or more of them is loaded.
+    /// Takes the loaded groups out of the stream. Return them with [`Stream::put_groups`] before
+    /// saving the stream or loading more group data.
     pub fn take_groups(&mut self) -> Result<Groups, CommandError> {
         self.value.take_groups().ok_or(MALFORMED)
     }
 
-    /// A copy of the loaded groups. [`Stream::set_groups`] takes the changed copy back.
+    /// Returns a copy of the loaded groups. Use [`Stream::set_groups`] to apply changes made to the
+    /// copy.
     pub fn groups(&self) -> Result<Groups, CommandError> {
         super::decode_groups(&self.value)
     }
 
-    /// Writes what has changed, and publishes the keyspace event. Some changes of groups have none.
-    /// If it fails, nothing was written.
+    /// Writes the stream's changes and publishes `event`, which is `None` for some group
+    /// operations. Nothing is written on failure.
     pub fn save(
         mut self,
         cx: &mut Context<'_, '_>,
@@ -255,7 +262,8 @@ impl OpenStream {
             if let Some(new) = large.new_elements(&self.value)
                 && let difference = large.difference(&new)
             {
-                // Only after many removals is the whole stream less than its changes.
+                // Rewriting the whole stream can be cheaper than writing its changes only if there
+                // are many removals.
                 let removals = usize::try_from(-difference.growth(&[Part::Stream])).unwrap_or(0);
                 if removals < MANY_REMOVALS
                     || (!large.prefers_remainder(cx, removals)?
@@ -266,7 +274,8 @@ impl OpenStream {
                     return follow_split(&mut Elements::of_stream(cx, id), &new);
                 }
             }
-            // A name is too long for the key of an element, or the removals need too much space.
+            // Rewrite the whole stream, because a name is too long for an element key or the
+            // removals need too much space.
             let mut elements = Elements::of_stream(cx, id);
             let mut walk = elements.walk_all();
             while let Some(element) = walk.step(&mut elements)? {
@@ -277,7 +286,8 @@ impl OpenStream {
         cx.collections().store_even_empty(key, &self.value, self.expires_at, event.as_slice())
     }
 
-    /// Length of a value that needs as much room in a batch as [`save`](OpenStream::save).
+    /// Returns the length of a single value that would take as much room in a batch as
+    /// [`save`](OpenStream::save) does.
     pub fn written_length(&self) -> usize {
         match &self.large {
             Some(large) => {

@@ -1,4 +1,4 @@
-//! Which pending entries of a group a command needs.
+//! A filter that selects pending entries of a consumer group.
 
 use aryavarth_types::stream::{HOLDER, StreamId};
 
@@ -8,11 +8,11 @@ pub struct PendingRange<'a> {
     pub from: StreamId,
     pub to: StreamId,
     pub count: usize,
-    /// Only entries of this consumer.
+    /// If set, selects only the entries owned by this consumer.
     pub consumer: Option<&'a [u8]>,
-    /// No entries of this consumer.
+    /// If set, excludes the entries owned by this consumer.
     pub except: Option<&'a [u8]>,
-    /// Only entries that were delivered at least this long before `now`.
+    /// Selects only entries that were last delivered at least this many milliseconds before `now`.
     pub min_idle: i64,
     pub now: i64,
 }
@@ -30,7 +30,8 @@ impl PendingRange<'static> {
 }
 
 impl PendingRange<'_> {
-    /// Whether an entry with an id in the range meets the conditions.
+    /// Returns whether a pending entry passes the consumer and idle time filters. Its ID is not
+    /// checked.
     pub fn contains(&self, consumer: &[u8], delivered_at: i64) -> bool {
         self.consumer.is_none_or(|name| name == consumer)
             && self.except != Some(consumer)
@@ -38,7 +39,7 @@ impl PendingRange<'_> {
     }
 }
 
-/// Whether an entry was delivered at least `min_idle` before `now`.
+/// Returns whether an entry was delivered at least `min_idle` milliseconds before `now`.
 pub fn is_idle(delivered_at: i64, min_idle: i64, now: i64) -> bool {
     min_idle <= 0 || now.saturating_sub(delivered_at) >= min_idle
 }

@@ -1,6 +1,8 @@
-//! Idempotent producers: adds an entry only once, however often its message is sent.
+//! Idempotent stream producers, whose messages are added only once no matter how often they are
+//! sent.
 //!
-//! An entry and its message are in one batch. Each new message removes some that have expired.
+//! An entry and the record of its message ID are written in the same batch. Each new message also
+//! cleans up a few expired records.
 
 use aryavarth_types::elements::{CollectionId, Part};
 use aryavarth_types::list::End;
@@ -14,7 +16,8 @@ use crate::error::{CommandError, CommandResult};
 use crate::handles::collections::MALFORMED;
 use crate::handles::elements::Elements;
 
-/// Maximum number of expired messages that a new one removes, and of those beyond the maximum size.
+/// Maximum number of expired messages, and of messages over the size limit, that each new message
+/// removes.
 const REMOVED_AT_ONCE: usize = 4;
 
 const NO_ENTRY: CommandError = CommandError::text("ERR No such message in stream");
@@ -22,15 +25,16 @@ const OTHER_ENTRY: CommandError =
     CommandError::text("ERR IID already exists for this producer with a different stream ID");
 
 impl StreamAt<'_, '_, '_> {
-    /// As [`add`](StreamAt::add), but only returns the id of the earlier entry if the message is known.
+    /// Like [`add`](StreamAt::add), but if `message` is a duplicate, returns the earlier entry's ID
+    /// instead of adding a new entry.
     pub fn add_once(
         &mut self,
         entry: &NewEntry<'_>,
         message: &Message,
     ) -> Result<Option<StreamId>, CommandError> {
         check_message(self.cx, message)?;
-        // A Redis passes on a new entry with its id, and a repetition with `*`. Its decision counts:
-        // the message may have expired since.
+        // A Redis primary replicates a new entry with its ID and a duplicate with `*`. Follow its
+        // decision, because the message may have expired here since then.
         let is_automatic = entry.id == NewId::Automatic;
         let is_repetition = is_automatic && self.cx.caller.sender.is_trusted();
         let mut found = match self.open()? {
@@ -48,7 +52,8 @@ impl StreamAt<'_, '_, '_> {
         self.append(found, id, entry).map(Some)
     }
 
-    /// Notes that an entry has come from a message. `now` is the time of day.
+    /// Records that the entry `id` was produced by the given message. `now` is the current Unix
+    /// time.
     pub fn record_message(
         &mut self,
         message: impl FnOnce() -> Result<Message, CommandError>,
@@ -62,14 +67,16 @@ impl StreamAt<'_, '_, '_> {
         found.value.entry(id).ok_or(NO_ENTRY)?;
         match recall(&mut found, self.cx, &message, now)? {
             Some(known) if known == id => return Ok(()),
-            // By the clock of a primary, the earlier message may have expired.
+            // Only a trusted sender may reuse a message ID, because it may already have expired by
+            // the primary's clock.
             Some(_) if !self.cx.caller.sender.is_trusted() => return Err(OTHER_ENTRY),
             _ => remember(&mut found, self.cx, &message, id, now)?,
         }
         found.save(self.cx, self.key, None)
     }
 
-    /// Sets how long messages are remembered. If that changes, all are forgotten.
+    /// Sets how long message IDs are retained for deduplication. Changing the retention discards
+    /// all of them.
     pub fn set_retention(
         &mut self,
         change: impl FnOnce(Retention) -> Result<Retention, CommandError>,
@@ -85,7 +92,7 @@ impl StreamAt<'_, '_, '_> {
     }
 }
 
-/// The first use gives a stream the retention of the settings.
+/// Returns the stream's producer state, initializing it with the configured retention on first use.
 fn producers_of<'s>(stream: &'s mut OpenStream, cx: &Context<'_, '_>) -> &'s mut Producers {
     stream.value.producers.get_or_insert_with(|| {
         let config = cx.config().current();
@@ -108,13 +115,14 @@ fn check_message(cx: &mut Context<'_, '_>, message: &Message) -> CommandResult {
     Ok(())
 }
 
-/// The collection of a large stream with producers, their epoch, and the lowest id that has not expired.
+/// For a large stream with producers, returns its collection ID, their epoch, and the lowest entry
+/// ID whose message has not expired.
 fn stored_messages(stream: &OpenStream, now: u64) -> Option<(CollectionId, u64, StreamId)> {
     let producers = stream.value.producers.as_ref()?;
     Some((stream.id()?, producers.epoch, producers.retention.oldest(now)))
 }
 
-/// Loads a message. Returns the id of its entry, unless it has expired.
+/// Looks up a message, and returns the ID of its entry unless the message is unknown or expired.
 fn recall(
     stream: &mut OpenStream,
     cx: &mut Context<'_, '_>,
@@ -133,7 +141,8 @@ fn recall(
     Ok(producers.ids.get(message).copied().filter(|id| *id >= producers.retention.oldest(now)))
 }
 
-/// Adds a message after [`recall`], and removes those that must make room.
+/// Records a message after it was looked up with [`recall`], and removes expired and excess
+/// messages.
 fn remember(
     stream: &mut OpenStream,
     cx: &mut Context<'_, '_>,
@@ -163,7 +172,8 @@ fn remember(
     Ok(())
 }
 
-/// Loads the first `most` messages of a range. Saving removes those of earlier epochs.
+/// Loads the first `most` messages in a key range. Messages from earlier epochs are removed when
+/// the stream is saved.
 fn load_sent(
     stream: &mut OpenStream,
     cx: &mut Context<'_, '_>,
@@ -177,7 +187,8 @@ fn load_sent(
     Ok(())
 }
 
-/// The elements of a message follow from any one of them, so the others need not be read.
+/// Marks all elements of a message as loaded. They can be derived from any one of them, so the
+/// others need not be read.
 fn insert_sent(stream: &mut OpenStream, sent: Sent<'_>) -> CommandResult {
     SentBy::ALL.into_iter().try_for_each(|by| stream.insert_value(sent.suffix(by), sent.value(by)))
 }

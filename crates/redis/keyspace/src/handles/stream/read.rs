@@ -14,9 +14,9 @@ use crate::handles::distinct_keys::DistinctKeys;
 /// The entries that a consumer asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wanted {
-    /// `>`: those that no consumer has.
+    /// Entries that have never been delivered to the group, requested with the ID `>`.
     New,
-    /// Its own pending ones after this id.
+    /// The consumer's own pending entries after the given ID.
     Pending(StreamId),
 }
 
@@ -24,7 +24,7 @@ pub enum Wanted {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
     UntilAcknowledged,
-    /// `NOACK`
+    /// Entries are delivered without becoming pending, as with `NOACK`.
     Once,
 }
 
@@ -33,28 +33,31 @@ pub struct GroupReader<'a> {
     pub group: &'a [u8],
     pub consumer: &'a [u8],
     pub delivery: Delivery,
-    /// Maximum number of entries of each stream.
+    /// Maximum number of entries to deliver per stream.
     pub count: usize,
-    /// Before new entries, claims those that have been pending for so many milliseconds.
+    /// If set, entries that have been idle for this many milliseconds are claimed before new ones
+    /// are read.
     pub min_idle: Option<i64>,
 }
 
-/// An entry that a consumer gets.
+/// An entry delivered to a consumer.
 pub struct Delivered<'e> {
     pub id: StreamId,
-    /// `None` if the entry was removed after its last delivery.
+    /// The entry itself, or `None` if it was deleted after its last delivery.
     pub entry: Option<Entry<'e>>,
-    /// If it was claimed: the milliseconds since its last delivery, and the number of deliveries before.
+    /// For a claimed entry, the milliseconds since its last delivery and its previous delivery
+    /// count.
     pub claimed: Option<(i64, i64)>,
 }
 
 impl GroupReader<'_> {
-    /// Delivers the wanted entries of each key, and calls `take` with them, even if there are none. Then
-    /// saves all streams, or none. With `min_idle`, returns the milliseconds until another entry can be
-    /// claimed.
+    /// Delivers the requested entries of each stream to `take`, which is called even if there are
+    /// none, and then saves all streams atomically. If `min_idle` is set, returns the milliseconds
+    /// until another entry can be claimed.
     ///
     /// # Errors
-    /// The first error in the order of the keys: `NOGROUP`, or the one in `wanted`. Then those of the write.
+    /// Returns the first `NOGROUP` error or error from `wanted`, in key order. Also fails if the
+    /// streams cannot be written.
     pub fn read<'k>(
         &self,
         cx: &mut Context<'_, '_>,
@@ -99,8 +102,8 @@ impl GroupReader<'_> {
             charge_pending(cx, read.delivered.len(), self.group, self.consumer)?;
             take(key, wanted, &read.delivered);
             *is_changed |= read.is_changed || creation.is_some();
-            // A command that waits runs again after each write. That must not write the stream each
-            // time.
+            // A blocked command is retried after every write, and those retries must not rewrite
+            // the stream just to update the last-seen time.
             *is_changed |= note_seen(group, consumer, now) && cx.mode == Mode::Single;
             if let Some(min_idle) = min_idle {
                 pause = pause.min(Some(time_to_claim(group, min_idle, now)));
@@ -111,7 +114,8 @@ impl GroupReader<'_> {
     }
 }
 
-/// Called before pending entries are written. Each repeats the group and consumer names.
+/// Reserves memory for writing `count` pending entries, each of which repeats the group and
+/// consumer names.
 pub(super) fn charge_pending(
     cx: &mut Context<'_, '_>,
     count: usize,
@@ -121,7 +125,7 @@ pub(super) fn charge_pending(
     cx.reserve(count * 2 * (group.len() + consumer.len() + OVERHEAD))
 }
 
-/// A stream that is read; the command may name it twice.
+/// A stream that stays open for the whole command, which may name it more than once.
 struct Held<'a> {
     key: &'a [u8],
     found: OpenStream,
@@ -136,8 +140,8 @@ impl Held<'_> {
     }
 }
 
-/// Milliseconds until the pending entry with the oldest delivery has been idle for `min_idle`. If
-/// there is none, one that becomes pending now.
+/// Returns the milliseconds until the least recently delivered entry has been idle for `min_idle`,
+/// or `min_idle` itself if nothing is pending.
 fn time_to_claim(group: &Group, min_idle: i64, now: i64) -> i64 {
     let oldest = group.pending.values().map(|pending| pending.delivered_at).min();
     oldest.unwrap_or(now).saturating_add(min_idle).saturating_sub(now)
@@ -164,7 +168,7 @@ fn hold<'a>(
     Ok(Held { key, found, groups, is_changed: false, event: None })
 }
 
-/// Writes the streams that have changed, or none if one of them is refused.
+/// Writes all modified streams, or none of them if any write is rejected.
 fn save_all(cx: &mut Context<'_, '_>, mut streams: Vec<Held<'_>>) -> CommandResult {
     streams.retain(|held| held.is_changed);
     for held in &mut streams {
@@ -178,7 +182,7 @@ fn save_all(cx: &mut Context<'_, '_>, mut streams: Vec<Held<'_>>) -> CommandResu
     streams.into_iter().try_for_each(|held| held.save(cx))
 }
 
-/// A consumer that reads from one stream.
+/// The state of one consumer's read from a single stream.
 struct Read<'r> {
     stream: &'r Stream<'static>,
     group: &'r mut Group,
@@ -191,8 +195,8 @@ struct Read<'r> {
 }
 
 impl Read<'_> {
-    /// Delivers entries that are pending for any consumer, and were delivered at least `min_idle`
-    /// ago. Those with the oldest delivery are first.
+    /// Claims and delivers any consumer's pending entries that have been idle for `min_idle`, least
+    /// recently delivered first.
     fn claim(&mut self, min_idle: i64) {
         let pending = self.group.pending.iter();
         let now = self.now;
@@ -215,7 +219,7 @@ impl Read<'_> {
         }
     }
 
-    /// Delivers entries that no consumer has.
+    /// Delivers entries that the group has not read yet.
     fn deliver_new(&mut self, delivery: Delivery) {
         let Some(from) = self.group.last_id.next() else { return };
         let stream = self.stream;

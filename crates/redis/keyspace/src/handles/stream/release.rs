@@ -1,4 +1,5 @@
-//! Takes pending entries from their consumers, so that others can claim them at once.
+//! Releases pending entries from their consumers, so that other consumers can claim them
+//! immediately.
 
 use aryavarth_types::stream::{HOLDER, StreamId};
 
@@ -7,10 +8,10 @@ use super::read::charge_pending;
 use super::{GroupAt, Needed};
 use crate::error::CommandError;
 
-/// What becomes of the number of deliveries of a released entry.
+/// How releasing an entry changes its delivery count.
 #[derive(Clone, Copy, Debug)]
 pub enum Deliveries {
-    /// The last delivery does not count.
+    /// Decrement the count, so that the last delivery is not counted.
     OneLess,
     Unchanged,
     Exactly(i64),
@@ -19,12 +20,12 @@ pub enum Deliveries {
 pub struct Release {
     pub ids: Vec<StreamId>,
     pub deliveries: Deliveries,
-    /// Also releases entries of the stream that are not pending.
+    /// Whether to release stream entries even if they are not pending.
     pub is_forced: bool,
 }
 
 impl GroupAt<'_, '_, '_> {
-    /// Releases entries, and returns their ids.
+    /// Releases pending entries from their consumers, and returns the IDs of those released.
     pub fn release(
         &mut self,
         release: impl FnOnce() -> Result<Release, CommandError>,

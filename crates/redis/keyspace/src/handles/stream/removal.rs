@@ -1,4 +1,4 @@
-//! Removes entries with regard to the groups that refer to them.
+//! Deletes stream entries while taking into account the consumer groups that still refer to them.
 
 use aryavarth_types::stream::{DeletionPolicy, StreamId};
 
@@ -6,18 +6,19 @@ use super::{GroupAt, Needed, OpenStream, StreamAt};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
-/// What has happened to an entry.
+/// The outcome of trying to delete one stream entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Removal {
     /// There is no such entry, or it is not pending in the group that acknowledges it.
     NotFound,
     Removed,
-    /// A group has not read or acknowledged the entry, so it remains.
+    /// The entry was kept because a group has not read or acknowledged it yet.
     Referenced,
 }
 
 impl StreamAt<'_, '_, '_> {
-    /// As [`remove`](StreamAt::remove), by a policy for groups. `None` if the stream does not exist.
+    /// Like [`remove`](StreamAt::remove), but handles references from consumer groups according to
+    /// `policy`. Returns `None` if the stream does not exist.
     pub fn remove_with(
         &mut self,
         policy: DeletionPolicy,
@@ -52,7 +53,8 @@ impl StreamAt<'_, '_, '_> {
 }
 
 impl GroupAt<'_, '_, '_> {
-    /// Acknowledges entries, and removes those that were pending. `None` without the group.
+    /// Acknowledges entries, and deletes those that were pending from the stream. Returns `None` if
+    /// the group does not exist.
     pub fn acknowledge_and_remove(
         &mut self,
         policy: DeletionPolicy,
@@ -88,7 +90,7 @@ impl GroupAt<'_, '_, '_> {
     }
 }
 
-/// Loads entries, and what a policy needs to know of the groups.
+/// Loads the entries to be deleted, along with any group references that `policy` has to check.
 fn load(
     cx: &mut Context<'_, '_>,
     stream: &mut OpenStream,

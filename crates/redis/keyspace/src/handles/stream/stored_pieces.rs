@@ -1,4 +1,4 @@
-//! Reads the stored pieces of the blocks of a large stream.
+//! Reads the pieces in which a large stream's blocks of entries are stored.
 
 use aryavarth_types::elements::Part;
 use aryavarth_types::list::End;
@@ -11,8 +11,9 @@ use crate::handles::elements::Elements;
 /// Typical number of pieces that are read to find the end of a block.
 pub(super) const PIECES_OF_BLOCK: usize = 14;
 
-/// Calls `take` with the pieces that begin at `start` or later, until it returns `false`. With
-/// [`End::Right`], at `start` or earlier. The caller probably needs `expected` pieces.
+/// Calls `take` with each piece that starts at or after `start`, until it returns `false`. With
+/// [`End::Right`], iterates backwards from `start` instead. `expected` is a hint for how many
+/// pieces are needed.
 pub(super) fn each_piece(
     elements: &mut Elements<'_, '_, '_>,
     (start, end): (StreamId, End),
@@ -33,7 +34,7 @@ pub(super) fn each_piece(
     Ok(())
 }
 
-/// The first id of the last piece, if it is cached. That piece may have been removed.
+/// Returns the cached first ID of the stream's last piece, which may have been removed since.
 pub(super) fn cached_last(elements: &mut Elements<'_, '_, '_>) -> Option<StreamId> {
     elements.cached_ends().map(|(millis, sequence)| StreamId { millis, sequence })
 }

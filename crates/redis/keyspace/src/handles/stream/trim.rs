@@ -1,4 +1,4 @@
-//! Removes the oldest entries of a stream, and reads only the pieces that decide about them.
+//! Trims the oldest entries of a stream, reading only the pieces needed to decide what to remove.
 
 use aryavarth_types::list::End;
 use aryavarth_types::stream::{
@@ -12,7 +12,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::handles::collections::MALFORMED;
 use crate::handles::elements::Elements;
 
-/// Whether trimming may remove something from a large stream when it has `count` entries.
+/// Returns whether trimming could remove anything from a large stream of `count` entries.
 pub(super) fn may_trim(
     elements: &mut Elements<'_, '_, '_>,
     trim: Option<Trim>,
@@ -49,7 +49,7 @@ fn find_first_block(
 }
 
 impl OpenStream {
-    /// Removes entries, and returns how many. Loads what it needs.
+    /// Trims the stream, loading pieces as needed, and returns the number of entries removed.
     pub(super) fn trim(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -75,8 +75,8 @@ impl OpenStream {
         Ok(self.value.continue_trimming(trimming))
     }
 
-    /// Loads the pieces of the first block from its first entry to one that exact trimming keeps.
-    /// Returns whether it has found such an entry.
+    /// Loads pieces of the first block until it reaches an entry that exact trimming would keep.
+    /// Returns whether it found one.
     fn load_up_to_kept(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -103,10 +103,11 @@ impl OpenStream {
         Ok(is_found)
     }
 
-    /// Removes whole blocks of a large stream, and loads the first one that remains. There may be
-    /// many, so only the keys of the removed ones stay in memory.
+    /// Removes whole blocks from a large stream, and loads the first block that remains. Only the
+    /// keys of removed blocks are kept in memory, because there may be many.
     fn trim_stored(&mut self, cx: &mut Context<'_, '_>, trimming: &mut Trimming) -> CommandResult {
-        // The description of the change needs only the number of the removed entries.
+        // Do not copy trimmed blocks into the unmodified stream, because replicas only need to know
+        // how many entries were removed.
         let unchanged = self.unchanged.take();
         let mut has_block = false;
         let start = (StreamId::MIN, End::Left);
@@ -122,8 +123,8 @@ impl OpenStream {
         outcome
     }
 
-    /// Removes entries one by one, and returns how many. Loads the blocks that contain them, and
-    /// all groups.
+    /// Trims entries one by one, loading their blocks and all consumer groups. Returns the number
+    /// removed.
     fn trim_entries(
         &mut self,
         cx: &mut Context<'_, '_>,

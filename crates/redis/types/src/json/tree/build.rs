@@ -1,4 +1,4 @@
-//! Turns text into new containers, in one pass.
+//! Builds new tree containers from JSON text in a single pass.
 
 use super::node::{Container, Entry, Kind, MAX_UNINDEXED, NodeNumber, REFERENCE, hash, require};
 use super::splice::Fill;
@@ -9,19 +9,21 @@ use crate::module::MAX_BODY;
 use crate::packing::write_number;
 use crate::types::Division;
 
-/// Maximum length of a value that stays in the leaf of its parent, in bytes.
+/// Maximum length in bytes of a value that is stored inline in its parent's leaf.
 pub(super) const LONGEST_INLINE: usize = 384;
-/// Length of a piece of a string, in bytes. No command changes the middle of a string.
+/// Length in bytes of the pieces of a long string. They can be large because no command modifies
+/// the middle of a string.
 pub(super) const PIECE: usize = 8 << 10;
 
-/// The hash of a name, the name, and the key of its member.
+/// An entry for an object's name index: the name's hash, the name, and the member's key in the
+/// object's B-tree.
 pub(super) type Indexed<'t> = (u64, &'t [u8], u64);
 
-/// The leaves of a new container.
+/// Accumulates the leaf nodes of a container under construction.
 #[derive(Default)]
 struct Leaves {
     written: Vec<Entry<'static>>,
-    /// The key and the length of each entry of the next leaf.
+    /// The key and text length of each entry in the leaf that is being filled.
     table: Vec<(u64, usize)>,
     text: Vec<u8>,
 }
@@ -38,13 +40,14 @@ impl Leaves {
 }
 
 impl<N: Sink> Tree<N> {
-    /// `text` is an array, an object or a string.
+    /// Builds a new document tree from `text`, which must be an array, an object or a string.
     pub fn build(nodes: N, mut text: &[u8]) -> Result<Totals, N::Error> {
         let mut tree = Tree { nodes, totals: Totals { length: 0, created: 1 } };
         tree.build_at(NodeNumber::FIRST, &mut text, 0).map(|()| tree.totals)
     }
 
-    /// The text of the entry for a value. `name` is empty in an array.
+    /// Builds the leaf entry for a value, moving a long value into its own container. `name` is
+    /// empty for an array item.
     pub(super) fn entry(&mut self, name: &[u8], mut value: &[u8]) -> Result<Vec<u8>, N::Error> {
         let mut entry = Vec::with_capacity(name.len() + value.len().min(LONGEST_INLINE) + 2);
         if !name.is_empty() {
@@ -59,7 +62,8 @@ impl<N: Sink> Tree<N> {
         Ok(entry)
     }
 
-    /// Takes a long value from `text`, and appends its reference to `entry`.
+    /// Consumes a long value from `text`, stores it as a new container, and appends a reference to
+    /// `entry`.
     fn build_child(
         &mut self,
         text: &mut &[u8],
@@ -72,7 +76,7 @@ impl<N: Sink> Tree<N> {
         self.build_at(top, text, depth)
     }
 
-    /// Takes a value from `text`, and writes it as a container with this top.
+    /// Consumes a value from `text` and stores it as a container whose top node is `top`.
     pub(super) fn build_at(
         &mut self,
         top: NodeNumber,
@@ -145,7 +149,7 @@ impl<N: Sink> Tree<N> {
         Ok(leaves)
     }
 
-    /// `names` must be sorted.
+    /// Builds an object's name index from the sorted `names` and returns its top node.
     pub(super) fn build_index(&mut self, names: &[Indexed<'_>]) -> Result<NodeNumber, N::Error> {
         let top = self.allocate(Kind::Names)?;
         let mut leaves = Leaves::default();
@@ -196,7 +200,8 @@ impl Sink for Scatter<'_, '_> {
     }
 }
 
-/// Calls `put` with the nodes for a text that a command has printed.
+/// Splits a document into tree nodes and passes each to `put`. `text` must be canonical JSON as
+/// printed by a command.
 pub fn scatter(text: &[u8], put: &mut Put<'_>) -> Division {
     let fits = (LONGEST_INLINE..=MAX_BODY).contains(&text.len());
     match fits.then(|| Tree::build(Scatter(put), text)) {
@@ -205,8 +210,8 @@ pub fn scatter(text: &[u8], put: &mut Put<'_>) -> Division {
     }
 }
 
-/// A text from outside may have spaces, or repeat a name. It then stays one record until a command
-/// prints it.
+/// Splits externally supplied JSON into nodes if it is canonical. Text with whitespace or duplicate
+/// names stays in one record until a command rewrites it.
 pub(crate) fn scatter_unchecked_text(text: &[u8], put: &mut Put<'_>) -> Division {
     let is_canonical = compact::from_text(text).is_some_and(|compact| compact == text)
         && scatter(text, &mut |_, _, _| ()).scattered == Scattered::Yes;

@@ -11,7 +11,8 @@ use super::{MAX_DEPTH, Malformed, Sink, Source, Tree, scan};
 use crate::packing::write_number;
 
 impl<N: Source + Sink> Tree<N> {
-    /// Gives a container another text, but keeps the number of its top.
+    /// Replaces a container's contents with `text`, keeping its top node number so that references
+    /// to it stay valid.
     pub(super) fn rebuild(
         &mut self,
         container: &Container,
@@ -21,7 +22,8 @@ impl<N: Source + Sink> Tree<N> {
         self.build_at(container.top, &mut text, 0)
     }
 
-    /// In an array, `key` is an index, and `name` is empty.
+    /// Replaces the value of one child. For an array, `key` is the item's index and `name` is
+    /// empty.
     pub(super) fn replace(
         &mut self,
         container: &mut Container,
@@ -63,7 +65,7 @@ impl<N: Source + Sink> Tree<N> {
         Ok(())
     }
 
-    /// The name must be new.
+    /// Appends a member to an object, which must not already contain `name`.
     pub(super) fn add_member(
         &mut self,
         object: &mut Container,
@@ -90,7 +92,7 @@ impl<N: Source + Sink> Tree<N> {
         self.change_index(object, name, |keys| keys.retain(|other| *other != key))
     }
 
-    /// `suffix` has escapes, but no quotes.
+    /// Appends to a string container. `suffix` is JSON-escaped text without the surrounding quotes.
     pub(super) fn extend_string(
         &mut self,
         string: &mut Container,
@@ -147,7 +149,7 @@ impl<N: Source + Sink> Tree<N> {
         self.splice(object, Splice { key: 0, remove: 0, insert: &[] }).map(drop)
     }
 
-    /// Removes the containers to which these entries refer.
+    /// Deletes all containers referenced by the entries in `text`.
     fn free_children(&mut self, mut text: &[u8], depth: usize) -> Result<(), N::Error> {
         while let Some((_, top)) = take_reference(&mut text)? {
             self.free(top, depth)?;

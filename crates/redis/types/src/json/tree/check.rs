@@ -1,4 +1,4 @@
-//! Checks that all nodes of a document agree with each other.
+//! Checks that the nodes of a JSON document are mutually consistent.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,8 @@ use crate::elements::{self, Contradiction};
 use crate::json::compact;
 
 impl Gathered {
-    /// Also needs the nodes of the indexes.
+    /// Checks the whole document for consistency. The nodes of the name indexes must have been
+    /// added too.
     pub(crate) fn check(&mut self) -> Result<(), Contradiction> {
         let is_json = self.text().is_ok_and(|text| compact::from_text(&text).is_some());
         elements::require(is_json, "its nodes do not form a document")?;
@@ -21,7 +22,7 @@ impl Gathered {
 }
 
 impl Tree<Cursor<'_>> {
-    /// Returns the number of nodes.
+    /// Checks every reachable container and returns the number of nodes visited.
     fn check(&mut self) -> Result<usize, Malformed> {
         let mut tops = vec![NodeNumber::FIRST];
         let mut reached = BTreeSet::new();
@@ -68,7 +69,8 @@ impl Tree<Cursor<'_>> {
         if let Some(index) = container.names {
             let mut keys = 0;
             self.each_entry(index, |entry| {
-                // Each varint has one such byte.
+                // Count the varints by their final bytes, which are the ones with the high bit
+                // clear.
                 keys += entry.text.iter().filter(|byte| **byte < 0x80).count() as u64;
                 Ok(())
             })?;

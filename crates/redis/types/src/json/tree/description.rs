@@ -1,7 +1,7 @@
-//! The changes of a tree as commands, for replicas and the change stream.
+//! Expresses the changes to a JSON tree as commands, for replicas and the change stream.
 //!
-//! Releases of Redis differ in the details of paths. So these paths have only names without escapes,
-//! and indexes from the start.
+//! Redis releases differ in the details of path syntax, so the generated paths use only member
+//! names without escapes and non-negative array indexes.
 
 use std::borrow::Cow;
 
@@ -9,10 +9,10 @@ use aryavarth_resp::{Command, cmd};
 
 /// Maximum length of a path that this server accepts, in bytes.
 const MAX_PATH_LENGTH: usize = 64 << 10;
-/// Approximate length of a command besides its arguments, in bytes.
+/// Approximate encoded length of a command excluding its arguments, in bytes.
 const OVERHEAD: usize = 48;
 
-/// A step from a container to a child.
+/// One segment of a JSON path: an object member's name or an array index.
 #[derive(Clone, Debug)]
 pub enum Place<'t> {
     Member(Cow<'t, [u8]>),
@@ -21,13 +21,15 @@ pub enum Place<'t> {
 
 pub struct Description<'k> {
     key: &'k [u8],
-    /// `None` if the whole document must describe the changes.
+    /// The commands that reproduce the changes, or `None` if the whole document must be sent
+    /// instead.
     pub commands: Option<Vec<Command>>,
     room: usize,
 }
 
 impl<'k> Description<'k> {
-    /// Keeps no commands if they are longer than `room` bytes.
+    /// Starts recording the changes to `key`. The commands are discarded if they exceed `room`
+    /// bytes in total.
     pub fn new(key: &'k [u8], room: usize) -> Description<'k> {
         Description { key, commands: (room > 0).then(Vec::new), room }
     }
@@ -61,7 +63,8 @@ fn path(places: &[Place<'_>]) -> Option<String> {
             Place::Member(name) if name.len() > MAX_PATH_LENGTH => return None,
             Place::Member(name) => {
                 let name: String = serde_json::from_slice(name).ok()?;
-                // RedisJSON drops spaces next to the quotes.
+                // This name cannot be expressed in a path, because RedisJSON strips spaces next to
+                // the quotes.
                 if name.starts_with(' ') || name.ends_with(' ') {
                     return None;
                 }

@@ -1,4 +1,6 @@
-//! Compares the text of an excerpt before and after a command, and writes the difference.
+//! Applies a command's changes to a JSON tree. The command works on the text of an excerpt of the
+//! document, and this module diffs that text before and after the command and writes only what
+//! changed.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -7,29 +9,30 @@ use super::build::LONGEST_INLINE;
 use super::node::{Container, Kind, require};
 use super::{Child, Description, MAX_DEPTH, Malformed, Place, Sink, Source, Tree, scan};
 
-/// A container is rebuilt if it has more changes than this, and one for each so many bytes.
+/// A container is rebuilt instead of patched if its number of changes exceeds both this value and
+/// one per `BYTES_OF_CHANGE` bytes of text.
 const MANY_CHANGES: usize = 16;
 const BYTES_OF_CHANGE: usize = 128;
-/// Maximum number of items in one command of a description.
+/// Maximum number of array items in one generated `JSON.ARRINSERT` command.
 const ITEMS_OF_COMMAND: usize = 1024;
 
-/// The part of a container that a text has.
+/// Describes which part of a container was loaded as text for a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Excerpt {
     Whole,
-    /// Some members of an object, or consecutive items from this index on, or the end of a string.
-    /// Each child is whole.
+    /// Selected object members, consecutive array items starting at this index, or the end of a
+    /// string. Each included child is complete.
     Children(u64),
-    /// Some members of an object. The same holds for the objects among them.
+    /// Selected members of an object, where nested objects may also be loaded only partially.
     Sparse,
-    /// No items of an array. The update removes all but those in the range.
+    /// An array loaded without any items. The update removes all items outside this range.
     Trimmed(Range<u64>),
 }
 
-/// The text before and after.
+/// A value's JSON text before and after a command.
 type Texts<'t> = (&'t [u8], &'t [u8]);
 
-/// Indexes are those of the new text.
+/// One edit to an array. Indexes refer to the new version of the array.
 enum ItemChange<'t> {
     Remove { at: usize, count: u64 },
     Insert(Range<usize>),
@@ -43,7 +46,8 @@ struct Difference<'d, 'k, 't, N> {
 }
 
 impl<N: Source + Sink> Tree<N> {
-    /// Changes the container at `path`. Both texts must have its kind.
+    /// Applies the difference between the old and new `texts` to the container at `path`. Both
+    /// texts must be of the same JSON type as the container.
     pub fn update<'t>(
         &mut self,
         (container, path): (Container, Vec<Place<'t>>),
@@ -115,7 +119,8 @@ impl<'t, N: Source + Sink> Difference<'_, '_, 't, N> {
         let old = scan::children(texts.0)?;
         let new = scan::children(texts.1)?;
         let (changes, count) = compare_items(&old, &new);
-        // `JSON.DEL` of the last child of the root would remove the key on a replica.
+        // Replace an emptied array as a whole, because a `JSON.DEL` of the root's last child would
+        // delete the key on a replica.
         if old.len() as u64 == array.length && (new.is_empty() || are_many(count, texts.1)) {
             return self.rebuild(&array, texts.1);
         }
@@ -154,7 +159,7 @@ impl<'t, N: Source + Sink> Difference<'_, '_, 't, N> {
     ) -> Result<(), N::Error> {
         let old = members(texts.0)?;
         let new = members(texts.1)?;
-        // Members keep their order, and new ones follow.
+        // One pass suffices, because existing members keep their order and new ones are appended.
         let mut added = &new[..];
         let mut changed = Vec::new();
         let mut removed = BTreeSet::new();
@@ -187,7 +192,8 @@ impl<'t, N: Source + Sink> Difference<'_, '_, 't, N> {
             self.describe("JSON.SET", Place::Member(name.into()), &[value]);
             self.tree.add_member(&mut object, name, value)?;
         }
-        // Last, because a replica would remove a key whose root is empty in between.
+        // Remove members last, because a replica would delete the key if its root were temporarily
+        // empty.
         for name in removed {
             self.describe("JSON.DEL", Place::Member(name.into()), &[]);
             self.tree.remove_member(&mut object, name)?;
@@ -195,7 +201,8 @@ impl<'t, N: Source + Sink> Difference<'_, '_, 't, N> {
         Ok(())
     }
 
-    /// Returns `false` if it has only described the change: the caller must replace the child.
+    /// Updates a child container in place if possible. Otherwise, only records the replication
+    /// command and returns `false`, leaving the caller to replace the child.
     fn update_child(
         &mut self,
         place: Place<'t>,
@@ -239,8 +246,8 @@ fn members(text: &[u8]) -> Result<Vec<Member<'_>>, Malformed> {
     scan::children(text)?.into_iter().map(scan::split_name).collect()
 }
 
-/// The changes, and the number of items that they affect. That is minimal if a command has only
-/// inserted, only removed or only changed items.
+/// Diffs two arrays, returning the edits and the number of items affected. The diff is minimal if
+/// the command only inserted, only removed or only modified items.
 fn compare_items<'t>(mut old: &[&'t [u8]], new: &[&'t [u8]]) -> (Vec<ItemChange<'t>>, usize) {
     let mut changes = Vec::new();
     let mut total = 0;

@@ -1,4 +1,5 @@
-//! Assembles a whole document from one scan of its nodes, which is faster than a lookup of each.
+//! Assembles a whole document from a single scan of its nodes, which is faster than looking up each
+//! node.
 
 use std::ops::Range;
 
@@ -9,12 +10,12 @@ use crate::elements::{CollectionId, ElementRef, Part};
 pub struct Gathered {
     totals: Totals,
     bytes: Vec<u8>,
-    /// The [order](NodeNumber::order) of each node, and its place in `bytes`.
+    /// Each node's [sort key](NodeNumber::order) and its range within `bytes`.
     pub(super) places: Vec<(u64, Range<usize>)>,
 }
 
 impl Gathered {
-    /// The keys of the elements that [`text`](Gathered::text) needs.
+    /// Returns the key range to scan for the nodes that [`text`](Gathered::text) needs.
     pub fn keys(id: CollectionId) -> Range<Vec<u8>> {
         id.key(Part::Nodes, &[])..id.key(Part::Nodes, NodeNumber::END_OF_TEXT)
     }
@@ -23,12 +24,13 @@ impl Gathered {
         Gathered { totals, bytes: Vec::with_capacity(Gathered::memory(totals)), places: Vec::new() }
     }
 
-    /// The bytes that [`new`](Gathered::new) allocates. They suffice for an array of digits.
+    /// Returns the bytes that [`new`](Gathered::new) allocates, which are enough even for an array
+    /// of single digits.
     pub fn memory(totals: Totals) -> usize {
         totals.length + totals.length * 5 / 8
     }
 
-    /// Nodes may come in any order.
+    /// Adds a scanned node. Nodes may be added in any order.
     pub fn add(&mut self, node: ElementRef<'_>) {
         if let Some(number) = NodeNumber::of_suffix(node.suffix()) {
             let start = self.bytes.len();
@@ -50,7 +52,7 @@ impl Gathered {
 impl<N: Source> Tree<N> {
     pub fn text(&mut self) -> Result<Vec<u8>, N::Error> {
         self.nodes.count(self.totals.length)?;
-        // Callers add brackets, or the header of a record.
+        // Reserve two extra bytes for callers that add brackets or a record header.
         let mut text = Vec::with_capacity(self.totals.length + 2);
         self.print_at(NodeNumber::FIRST, 0, &mut text)?;
         require(text.len() == self.totals.length)?;
@@ -60,7 +62,8 @@ impl<N: Source> Tree<N> {
 
 pub(super) struct Cursor<'g> {
     nodes: &'g Gathered,
-    /// Most leaves are read in the order of their numbers.
+    /// The index of the node expected next. It usually avoids a search, because most leaves are
+    /// read in numerical order.
     next: usize,
 }
 

@@ -1,4 +1,6 @@
-//! A large document as numbered nodes of a few hundred bytes. Each node is one element.
+//! Stores a large JSON document as a tree of numbered nodes, so that a command reads and rewrites
+//! only the parts it touches. Each node takes a few hundred bytes and is stored as one collection
+//! element.
 //!
 //! ```text
 //!  root ─▶ object   "id":7,"log":→,"text":→,        a short value is text, a long one a reference
@@ -7,10 +9,12 @@
 //!                                                    1,2,3,…     121,122,…        leaves
 //! ```
 //!
-//! Each long object, array or string is a *container*: a B-tree of entries. Its top node keeps its
-//! number, so a change never writes the containers around it.
+//! Each long object, array or string is a *container*, which is stored as a B-tree of entries.
+//! Short values are kept inline as text, and long ones as a reference to the top node of their
+//! container. That node's number never changes, so appending to `log` in the example does not
+//! rewrite the enclosing object.
 //!
-//! All texts are compact, as commands print them. Names include their quotes.
+//! All text is compact JSON, exactly as commands print it. Member names include their quotes.
 
 mod build;
 mod change;
@@ -43,17 +47,17 @@ use crate::module::{DataType, Header};
 use crate::packing::{read_number, write_number};
 use crate::types::{ModuleType, is_module, is_root};
 
-/// Maximum number of containers within each other: 127 arrays or objects, and a string.
+/// Maximum nesting depth of containers: 127 arrays or objects plus one string.
 const MAX_DEPTH: usize = 128;
 
-/// A node is missing, or contradicts the format.
+/// The error for a document node that is missing or violates the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed;
 
 pub trait Meter {
     type Error: From<Malformed>;
 
-    /// Called before the tree scans or allocates so many bytes.
+    /// Accounts for bytes that the tree is about to scan or allocate.
     fn count(&mut self, _bytes: usize) -> Result<(), Self::Error> {
         Ok(())
     }
@@ -62,22 +66,25 @@ pub trait Meter {
 pub trait Source: Meter {
     type Bytes: Deref<Target = [u8]>;
 
-    /// Fails if the node is missing.
+    /// Reads the node with this number, failing if it does not exist.
     fn read(&mut self, number: NodeNumber) -> Result<Self::Bytes, Self::Error>;
 }
 
 pub trait Sink: Meter {
-    /// `None` removes the node. The tree reads each existing node before it writes it.
+    /// Writes a node, or deletes it if `node` is `None`. The tree always reads an existing node
+    /// before writing it.
     fn write(&mut self, number: NodeNumber, node: Option<&[u8]>) -> Result<(), Self::Error>;
 }
 
-/// After an error, the nodes may be changed in part, and must be dropped.
+/// A JSON document backed by the node storage `N`. After an error, the nodes may be partially
+/// modified and must be discarded.
 pub struct Tree<N> {
     pub nodes: N,
     pub totals: Totals,
 }
 
-/// The content of the root. In its [`Header`], the text counts as the body.
+/// The document-wide counters stored in the root record. The text length is recorded as the body
+/// length of the root's [`Header`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
     /// The length of the document's text, in bytes.
@@ -87,7 +94,8 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// `None` unless this record is the valid root of a document.
+    /// Parses the collection ID and counters from a record. Returns `None` unless it is a valid
+    /// JSON document root.
     pub fn of_record(tag: ValueTag, value: &[u8]) -> Option<(CollectionId, Totals)> {
         if !is_module(tag) || !is_root(tag) || value.first() != Some(&Json::INFO.number) {
             return None;

@@ -1,4 +1,4 @@
-//! The bytes of a node. All numbers are varints.
+//! The binary format of a JSON tree node. All numbers are varints.
 //!
 //! ```text
 //!  suffix   0, or 1 in an index of names │ counter, 6 bytes
@@ -7,37 +7,41 @@
 //!  table    for each entry: key │ length of its text, or in a branch the number of a child
 //! ```
 //!
-//! | kind | key | text of an entry |
+//! | kind | key | entry text |
 //! |---|---|---|
-//! | array | in a branch, the number of items below; a leaf stores none | `value,` |
-//! | object | grows with each new member | `"name":value,` |
-//! | string | grows with each new piece | a piece of the escaped text |
-//! | names | 24 bits of the hash of a name | the keys of the members with this hash |
+//! | array | in a branch, the number of items in the subtree; not stored in leaves | `value,` |
+//! | object | increases with each new member | `"name":value,` |
+//! | string | increases with each new piece | a piece of the escaped text |
+//! | names | a 24-bit hash of a member name | the keys of the members with that hash |
 //!
-//! Except in arrays, the table has the difference from the previous key, and a branch has a lower
-//! bound for the keys of each child. A long value is the byte 1 and the decimal number of its top.
+//! Except in arrays, the keys in the table are delta-encoded, and a branch stores a lower bound for
+//! each child's keys. A reference to a long value is the byte 1 followed by the decimal number of
+//! that value's top node.
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Malformed;
 use crate::packing::{read_bytes, read_length, read_number, write_number};
 
-/// Begins a reference. Compact JSON has no control characters.
+/// The byte that starts a container reference. It is unambiguous because compact JSON contains no
+/// control characters.
 pub(super) const REFERENCE: u8 = 1;
 const TOP: u8 = 8;
 const MAX_HEIGHT: u8 = 20;
 const COUNTER_BITS: u32 = 48;
-/// An object with more members has an index of names, unless it is one node.
+/// An object with more members than this gets a name index, unless it fits in a single node.
 pub(super) const MAX_UNINDEXED: u64 = 8;
 
-/// Twice a counter, plus 1 in an index of names.
+/// Identifies a node within a document. The lowest bit marks name index nodes, and the other bits
+/// hold an allocation counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeNumber(pub(super) u64);
 
 impl NodeNumber {
-    /// The top of the outermost container.
+    /// The top node of the outermost container.
     pub const FIRST: NodeNumber = NodeNumber(0);
-    /// The nodes before this suffix contain the whole text.
+    /// The key suffix at which the name index nodes begin. All document text is in the nodes before
+    /// it.
     pub const END_OF_TEXT: &[u8] = &[1];
 
     pub(super) fn new(counter: u64, kind: Kind) -> Result<NodeNumber, Malformed> {
@@ -50,7 +54,7 @@ impl NodeNumber {
         suffix
     }
 
-    /// The suffix as a number.
+    /// Returns the node's key suffix as an integer, which sorts in storage order.
     pub(super) fn order(self) -> u64 {
         (self.0 & 1) << COUNTER_BITS | self.0 >> 1
     }
@@ -66,7 +70,7 @@ pub enum Kind {
     Array = 0,
     Object = 1,
     String = 2,
-    /// The index of an object. No value has this kind.
+    /// An object's internal name index, which does not correspond to a JSON value.
     Names = 3,
 }
 
@@ -76,7 +80,8 @@ impl Kind {
         kinds.into_iter().find(|kind| text.first() == Some(&kind.delimiters()[0]))
     }
 
-    /// Also the text of an empty value.
+    /// Returns the opening and closing delimiters, which together also form the empty value of this
+    /// kind.
     pub fn delimiters(self) -> [u8; 2] {
         match self {
             Kind::Array | Kind::Names => *b"[]",
@@ -85,19 +90,21 @@ impl Kind {
         }
     }
 
-    /// Ends the text of a value after its last entry.
+    /// Appends the closing delimiter to `text`, removing the comma after the last entry of an array
+    /// or object.
     pub fn close(self, text: &mut Vec<u8>) {
         text.pop_if(|last| self.has_values() && *last == b',');
         text.push(self.delimiters()[1]);
     }
 
-    /// Whether the entries are values, each followed by a comma.
+    /// Returns whether this kind's entries are comma-terminated JSON values, as in arrays and
+    /// objects.
     pub(super) fn has_values(self) -> bool {
         matches!(self, Kind::Array | Kind::Object)
     }
 
-    /// The [size](Entry::size) of a new node. It may grow by a quarter before it is split. A leaf, its
-    /// branches and the root together stay below 1 KiB.
+    /// Returns the target [size](Entry::size) of a new node, which may grow by a quarter before it
+    /// is split. The sizes keep a leaf, its ancestors and the root record below 1 KiB in total.
     pub(super) fn capacity(self, height: u8) -> usize {
         match (self, height) {
             (Kind::Names, 0) => 128,
@@ -108,12 +115,12 @@ impl Kind {
     }
 }
 
-/// A long value, as its top node describes it.
+/// The metadata of a long array, object or string, as stored in its top node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Container {
     pub(super) top: NodeNumber,
     pub kind: Kind,
-    /// Number of items or members, or of the bytes of a string without escapes.
+    /// Number of items or members or, for a string, its unescaped length in bytes.
     pub length: u64,
     pub(super) next_key: u64,
     pub(super) names: Option<NodeNumber>,
@@ -127,11 +134,11 @@ impl Container {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Entry<'t> {
-    /// 1 for an item of an array.
+    /// The entry's B-tree key. In an array it is an item count instead, which is 1 in a leaf.
     pub key: u64,
-    /// Empty in a branch.
+    /// The entry's contents in a leaf node. Empty in a branch node.
     pub text: &'t [u8],
-    /// Unused in a leaf.
+    /// The child node that a branch entry points to. Unused in a leaf.
     pub child: NodeNumber,
 }
 
@@ -140,7 +147,8 @@ impl<'t> Entry<'t> {
         Entry { key, text, child: NodeNumber::FIRST }
     }
 
-    /// About its bytes in a leaf, and 1 in a branch.
+    /// Returns the entry's share of its node's capacity: its approximate byte size in a leaf, or 1
+    /// in a branch.
     pub fn size(&self) -> usize {
         self.text.len() + 1
     }
@@ -150,9 +158,9 @@ impl<'t> Entry<'t> {
 pub(super) struct Node<'b> {
     pub number: NodeNumber,
     pub kind: Kind,
-    /// 0 for a leaf.
+    /// The node's height in the B-tree, where leaves have height 0.
     pub height: u8,
-    /// `None` below the top.
+    /// The container's metadata, which is present only in its top node.
     pub container: Option<Container>,
     table: &'b [u8],
     pub text: &'b [u8],
@@ -184,7 +192,8 @@ impl<'b> Node<'b> {
         parse().ok_or(Malformed)
     }
 
-    /// Heights decrease, so malformed branches cannot form a cycle.
+    /// Parses a child of this node, requiring it to be exactly one level lower so that malformed
+    /// branches cannot form a cycle.
     pub fn parse_child<'c>(
         &self,
         number: NodeNumber,
@@ -216,8 +225,8 @@ impl<'b> Node<'b> {
         require(text.is_empty()).map(|()| entries)
     }
 
-    /// The place of `key` among the entries, and the key to search for below it. In an array, `key`
-    /// is an index.
+    /// Returns the position of `key` among the entries, and the key to search for in that child.
+    /// For an array, `key` is an item index.
     pub fn locate(&self, entries: &[Entry<'_>], mut key: u64) -> (usize, u64) {
         let at = match (self.kind, self.height) {
             (Kind::Array, 0) => entries.len().min(key as usize),
@@ -234,7 +243,7 @@ impl<'b> Node<'b> {
         (at, key)
     }
 
-    /// The bytes that this node contributes to the text of the document.
+    /// Returns the number of bytes that this node contributes to the document's text.
     pub fn share(&self) -> Result<usize, Malformed> {
         let mut share = match (self.kind, self.container) {
             (Kind::Names, _) => return Ok(0),
@@ -280,7 +289,8 @@ pub(super) fn encode(
     bytes
 }
 
-/// Takes the next reference and the text before it from `text`.
+/// Consumes `text` through the next container reference. Returns the preceding text and the
+/// referenced node.
 pub(super) fn take_reference<'t>(
     text: &mut &'t [u8],
 ) -> Result<Option<(&'t [u8], NodeNumber)>, Malformed> {
@@ -294,7 +304,7 @@ pub(super) fn take_reference<'t>(
     Ok(Some((before, NodeNumber(number))))
 }
 
-/// The key of a name in an index.
+/// Returns the 24-bit hash under which a member name is indexed.
 pub(super) fn hash(name: &[u8]) -> u64 {
     xxh3_64(name) >> 40
 }
@@ -308,7 +318,7 @@ pub(crate) fn is_valid_element(suffix: &[u8], value: &[u8]) -> bool {
     node.is_some_and(|node| node.entries().is_ok())
 }
 
-/// A number to which lengths can be added without an overflow.
+/// Reads a varint, rejecting values large enough to overflow when lengths are added to them.
 #[inline]
 fn read_bounded(from: &mut &[u8]) -> Option<u64> {
     read_number(from).filter(|number| number >> (COUNTER_BITS + 1) == 0)

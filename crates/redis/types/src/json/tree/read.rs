@@ -1,4 +1,4 @@
-//! Finds members and items, and assembles their text.
+//! Looks up object members and array items in a JSON tree and reconstructs their text.
 
 use std::ops::Range;
 
@@ -6,7 +6,8 @@ use super::node::{Container, Entry, Kind, Node, NodeNumber, hash, require, take_
 use super::{MAX_DEPTH, Malformed, Source, Tree, scan};
 use crate::packing::read_number;
 
-/// The value of a member or an item.
+/// The value of an object member or array item: either inline text or a separately stored
+/// container.
 pub enum Child {
     Short(Vec<u8>),
     Long(Container),
@@ -26,14 +27,14 @@ impl<N: Source> Tree<N> {
         self.find(object, name)?.map(|(_, entry)| self.child(entry, name.len() + 1)).transpose()
     }
 
-    /// The item must exist.
+    /// Returns the array item at `index`, which must be in bounds.
     pub fn item(&mut self, array: &Container, index: u64) -> Result<Child, N::Error> {
         let entry =
             self.read_leaf(array.top, index, |from| from.first().map(|it| it.text.to_vec()))?;
         self.child(entry.ok_or(Malformed)?, 0)
     }
 
-    /// The text of an array with these items, which must exist.
+    /// Returns the items in `range` as JSON array text. The range must be in bounds.
     pub fn items(&mut self, array: &Container, mut range: Range<u64>) -> Result<Vec<u8>, N::Error> {
         let mut text = vec![b'['];
         while !range.is_empty() {
@@ -49,7 +50,8 @@ impl<N: Source> Tree<N> {
         Ok(text)
     }
 
-    /// The text of an object with the same names, whose values are all 0.
+    /// Returns an object's member names as JSON object text, with 0 as a placeholder for every
+    /// value.
     pub fn names(&mut self, object: &Container) -> Result<Vec<u8>, N::Error> {
         let mut text = vec![b'{'];
         self.each_entry(object.top, |entry| {
@@ -60,7 +62,7 @@ impl<N: Source> Tree<N> {
         Ok(text)
     }
 
-    /// Appends the whole text of a value.
+    /// Appends the complete JSON text of `value` to `into`.
     pub fn print(&mut self, value: &Child, into: &mut Vec<u8>) -> Result<(), N::Error> {
         match value {
             Child::Short(text) => self.append(text, into),
@@ -100,7 +102,7 @@ impl<N: Source> Tree<N> {
     }
 
     fn append(&mut self, text: &[u8], into: &mut Vec<u8>) -> Result<(), N::Error> {
-        // Malformed nodes could refer to the same container many times.
+        // Bound the output, because malformed nodes could reference the same container many times.
         require(into.len() + text.len() <= self.totals.length)?;
         if into.capacity() - into.len() < text.len() {
             self.nodes.count(into.capacity().max(text.len()))?;
@@ -109,7 +111,7 @@ impl<N: Source> Tree<N> {
         Ok(())
     }
 
-    /// The value that begins at byte `start` of an entry.
+    /// Returns the value at byte offset `start` of a leaf entry, resolving a container reference.
     pub(super) fn child(&mut self, mut entry: Vec<u8>, start: usize) -> Result<Child, N::Error> {
         require(entry.pop() == Some(b',') && start < entry.len())?;
         entry.drain(..start);
@@ -153,7 +155,7 @@ impl<N: Source> Tree<N> {
         Ok(std::iter::from_fn(|| read_number(&mut rest)).collect())
     }
 
-    /// The text of the entry with this key, in any container but an array.
+    /// Returns the text of the entry with this key. The container must not be an array.
     pub(super) fn get(&mut self, top: NodeNumber, key: u64) -> Result<Option<Vec<u8>>, N::Error> {
         self.read_leaf(top, key, |from| {
             from.first().filter(|it| it.key == key).map(|it| it.text.to_vec())
@@ -189,7 +191,8 @@ impl<N: Source> Tree<N> {
         let mut left = self.totals.length;
         self.each_node(top, &mut |_, node| {
             if node.height == 0 {
-                // Malformed branches could refer to the same leaf many times.
+                // Bound the number of visits, because malformed branches could reference the same
+                // leaf many times.
                 left = left.checked_sub(1).ok_or(Malformed)?;
                 node.entries()?.into_iter().try_for_each(&mut show)?;
             }

@@ -1,9 +1,9 @@
-//! Finds the ends of values in compact text, without parsing them.
+//! Finds value boundaries in compact JSON text without fully parsing it.
 
 use super::Malformed;
 
-/// The length of the value or the member at the start of `text`. `None` unless a comma or a closing
-/// bracket follows it.
+/// Returns the length of the value or member at the start of `text`, or `None` if no comma or
+/// closing bracket follows it.
 pub(super) fn child_length(text: &[u8]) -> Option<usize> {
     let mut at = 0;
     let mut depth = 0_usize;
@@ -19,7 +19,7 @@ pub(super) fn child_length(text: &[u8]) -> Option<usize> {
     }
 }
 
-/// The length of the string at the start of `text`, with its quotes.
+/// Returns the length of the JSON string at the start of `text`, including its quotes.
 pub(super) fn string_length(text: &[u8]) -> Option<usize> {
     let mut at = 1;
     loop {
@@ -31,13 +31,13 @@ pub(super) fn string_length(text: &[u8]) -> Option<usize> {
     }
 }
 
-/// The name at the start of `text`, and all behind its colon.
+/// Splits `text` into the leading member name and everything after its colon.
 pub(super) fn split_name(text: &[u8]) -> Result<(&[u8], &[u8]), Malformed> {
     let (name, rest) = text.split_at(string_length(text).ok_or(Malformed)?);
     Ok((name, rest.strip_prefix(b":").ok_or(Malformed)?))
 }
 
-/// The items of an array, or the members of an object.
+/// Splits an array's text into items, or an object's text into members.
 pub(super) fn children(text: &[u8]) -> Result<Vec<&[u8]>, Malformed> {
     let mut rest = text.get(1..).ok_or(Malformed)?;
     let mut children = Vec::new();
@@ -53,7 +53,8 @@ pub(super) fn without_quotes(text: &[u8]) -> Result<&[u8], Malformed> {
     if let [b'"', inner @ .., b'"'] = text { Ok(inner) } else { Err(Malformed) }
 }
 
-/// Only characters of one byte have escapes in compact text.
+/// Returns the length of a JSON string's contents after unescaping. In compact text, every escape
+/// stands for exactly one byte.
 pub(super) fn unescaped_length(mut text: &[u8]) -> u64 {
     let mut length = 0;
     while let Some(at) = memchr::memchr(b'\\', text) {

@@ -3,12 +3,12 @@
 use super::node::{self, Container, Entry, Kind, Node, NodeNumber};
 use super::{Malformed, Sink, Source, Tree};
 
-/// A change within one leaf.
+/// An insertion or removal of entries within a single leaf.
 #[derive(Clone, Copy)]
 pub(super) struct Splice<'e> {
-    /// In an array, an index.
+    /// The key at which the change starts, or the item index for an array.
     pub key: u64,
-    /// Maximum number of entries to remove from there on.
+    /// Maximum number of entries to remove, starting at `key`.
     pub remove: usize,
     pub insert: &'e [Entry<'e>],
 }
@@ -20,15 +20,15 @@ pub(super) struct Removed {
     pub text: Vec<u8>,
 }
 
-/// How the entries of a full node are distributed.
+/// How entries are distributed when a full node is split.
 #[derive(Clone, Copy)]
 pub(super) enum Fill {
     Even,
-    /// Only the last node has room, because more entries will probably follow there.
+    /// Fills every node except the last, where further entries are likely to be appended.
     Dense,
 }
 
-/// The entries for each node.
+/// Partitions `entries` into one slice per node.
 fn distribute<'e, 't>(
     mut entries: &'e [Entry<'t>],
     capacity: usize,
@@ -64,13 +64,15 @@ impl<N: Sink> Tree<N> {
         self.nodes.write(number, Some(bytes))
     }
 
-    /// Called before a node is replaced or removed.
+    /// Subtracts a node's text from the document length. Call this before replacing or removing the
+    /// node.
     pub(super) fn subtract(&mut self, node: &Node<'_>) -> Result<(), Malformed> {
         self.totals.length = self.totals.length.checked_sub(node.share()?).ok_or(Malformed)?;
         Ok(())
     }
 
-    /// Writes nodes below the top, and returns the entries for their parent. They replace `old`.
+    /// Writes `entries` into non-top nodes that replace `old`, and returns the links to store in
+    /// their parent.
     pub(super) fn write_level(
         &mut self,
         (kind, height): (Kind, u8),
@@ -88,7 +90,7 @@ impl<N: Sink> Tree<N> {
         old.map_or(Ok(()), |empty| self.nodes.write(empty, None)).map(|()| links)
     }
 
-    /// Writes the top, and more levels if the entries do not fit into it.
+    /// Writes a container's top node, adding B-tree levels if the entries do not fit in it.
     pub(super) fn write_top(
         &mut self,
         container: &mut Container,
@@ -110,7 +112,8 @@ impl<N: Sink> Tree<N> {
 }
 
 impl<N: Source + Sink> Tree<N> {
-    /// Also writes the counts in `container`. Updates only the length of an array itself.
+    /// Applies a splice and persists the counters in `container`. An array's length is updated
+    /// automatically, but the caller must update all other counters beforehand.
     pub(super) fn splice(
         &mut self,
         container: &mut Container,
@@ -127,7 +130,8 @@ impl<N: Source + Sink> Tree<N> {
         Ok(removed)
     }
 
-    /// Writes the nodes below `node`. Returns its new entries, and a [`Fill`] if they have changed.
+    /// Applies a splice to the subtree at `node`, writing its modified descendants. Returns the
+    /// node's new entries, with a [`Fill`] if they changed.
     fn spliced<'e>(
         &mut self,
         node: &Node<'e>,
@@ -154,7 +158,8 @@ impl<N: Source + Sink> Tree<N> {
         let mut links =
             self.write_level((node.kind, child.height), Some(link.child), &below, fill)?;
         if let Some(first) = links.first_mut().filter(|_| node.kind != Kind::Array) {
-            // The old bound stays valid after a removal, which then writes no branch.
+            // Keep the old lower bound, which is still valid after a removal, so that the branch
+            // need not be rewritten.
             first.key = first.key.min(link.key);
         }
         let fill = (links != [link]).then_some(Fill::Even);

@@ -1,4 +1,5 @@
-//! Malformed nodes and texts. The tests of the commands compare trees with whole documents.
+//! Tests JSON trees with malformed nodes and text. The command tests compare tree-backed documents
+//! with single-record ones.
 
 use std::collections::BTreeMap;
 

@@ -6,26 +6,26 @@ use super::RdbError;
 use super::input::Input;
 use crate::rdb::read::kind;
 
-/// A part of a value.
+/// One component of an RDB value's layout, described just enough to skip it.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Part {
-    /// A string, which may be packed elements.
+    /// An RDB string, which may contain packed elements.
     Text,
-    /// A number that is encoded as a length.
+    /// An integer in the RDB length encoding.
     Number,
-    /// This number of bytes.
+    /// A fixed number of raw bytes.
     Bytes(u64),
-    /// A score as text, after its length.
+    /// A score stored as length-prefixed text.
     Score,
-    /// A count, and these parts as many times.
+    /// A count, followed by that many repetitions of the given layout.
     Each(&'static [Part]),
 }
 
 use Part::{Bytes, Each, Score, Text};
-// A short name, for the tables below.
+// Shorthand that keeps the layout tables readable.
 pub(super) const N: Part = Part::Number;
 
-/// The id of an entry of a stream, in 16 bytes or as two numbers.
+/// A stream entry ID in its raw 16-byte form, as opposed to two length-encoded numbers.
 const RAW_ID: Part = Bytes(16);
 const MOMENT: Part = Bytes(8);
 
@@ -37,16 +37,16 @@ pub(super) const NODE: &[Part] = &[Text, Text];
 const NODES: Part = Each(NODE);
 const PENDING: Part = Each(&[RAW_ID, MOMENT, N]);
 const CONSUMERS: Part = Each(&[Text, MOMENT, Each(&[RAW_ID])]);
-/// With the time at which they were last active.
+/// The layout of stream consumers that include their last active time.
 const ACTIVE_CONSUMERS: Part = Each(&[Text, MOMENT, MOMENT, Each(&[RAW_ID])]);
 const GROUPS_1: Part = Each(&[Text, N, N, PENDING, CONSUMERS]);
 const GROUPS_2: Part = Each(&[Text, N, N, N, PENDING, CONSUMERS]);
 const GROUPS_3: Part = Each(&[Text, N, N, N, PENDING, ACTIVE_CONSUMERS]);
-/// With the pending entries that consumers have released.
+/// The layout of consumer groups that also list the pending entries released by consumers.
 const GROUPS_4: Part = Each(&[Text, N, N, N, PENDING, ACTIVE_CONSUMERS, Each(&[RAW_ID])]);
 const PRODUCERS: Part = Each(&[Text, Each(&[Text, N, N])]);
 
-/// The parts of a value. `None` if the type is unknown.
+/// Returns the layout of the RDB type `number`, or `None` if the type is unknown.
 pub(super) fn parts(number: u8) -> Option<&'static [Part]> {
     Some(match number {
         kind::STRING
@@ -68,19 +68,20 @@ pub(super) fn parts(number: u8) -> Option<&'static [Part]> {
         kind::EXPIRING_HASH => &[MOMENT, EXPIRING_FIELDS],
         kind::EXPIRING_HASH_LISTPACK => &[MOMENT, Text],
         kind::HASH_OF_VALKEY => &[Each(&[Text, Text, MOMENT])],
-        // Number of entries, last id; since Redis 7.0 also first id, highest deleted id, and number
-        // of entries added.
+        // The numbers after the nodes are the entry count and the last ID. Redis 7.0 added the
+        // first ID, the highest deleted ID and the total number of entries added.
         kind::STREAM_1 => &[NODES, N, N, N, GROUPS_1],
         kind::STREAM_2 => &[NODES, N, N, N, N, N, N, N, N, GROUPS_2],
         kind::STREAM_3 => &[NODES, N, N, N, N, N, N, N, N, GROUPS_3],
-        // Idempotent producers: two settings, the ids of each producer, and two counters.
+        // These versions append the idempotent producer state: two settings, each producer's IDs,
+        // and two counters.
         kind::STREAM_4 => &[NODES, N, N, N, N, N, N, N, N, GROUPS_3, N, N, PRODUCERS, N, N],
         kind::STREAM_5 => &[NODES, N, N, N, N, N, N, N, N, GROUPS_4, N, N, PRODUCERS, N, N],
         _ => return None,
     })
 }
 
-/// Reads these parts.
+/// Advances the input past data with the given layout.
 pub(super) fn pass<R: BufRead>(parts: &[Part], input: &mut Input<R>) -> Result<(), RdbError> {
     for part in parts {
         match part {
@@ -88,7 +89,7 @@ pub(super) fn pass<R: BufRead>(parts: &[Part], input: &mut Input<R>) -> Result<(
             Part::Number => _ = input.length()?,
             Part::Bytes(length) => input.pass(*length)?,
             Part::Score => match input.byte()? {
-                // Infinite, or not a number.
+                // These length bytes stand for NaN and the infinities, and no text follows.
                 253.. => {}
                 length => input.pass(length.into())?,
             },
@@ -102,8 +103,8 @@ pub(super) fn pass<R: BufRead>(parts: &[Part], input: &mut Input<R>) -> Result<(
     Ok(())
 }
 
-/// Reads an array: the number of elements, the position for inserts if there is one, and each
-/// element after its index and its kind.
+/// Skips an array, which consists of an element count, an optional insert position, and each
+/// element's index, kind and value.
 pub(super) fn pass_array<R: BufRead>(input: &mut Input<R>) -> Result<(), RdbError> {
     let count = input.length()?;
     if input.length()? != 0 {
@@ -114,7 +115,7 @@ pub(super) fn pass_array<R: BufRead>(input: &mut Input<R>) -> Result<(), RdbErro
         let offset = input.offset();
         match input.length()? {
             0 | 3 => input.pass_string()?,
-            // An integer, or a floating-point number.
+            // Integers and floating-point numbers both take 8 bytes.
             1 | 2 => input.pass(8)?,
             _ => return Err(RdbError::Corrupt { offset }),
         }

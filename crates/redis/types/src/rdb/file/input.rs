@@ -1,6 +1,7 @@
-//! The bytes of an RDB file, front to back, with their checksum.
+//! Reads an RDB file sequentially while computing its checksum.
 //!
-//! Memory is allocated only for bytes that were read, never for a length that the file states.
+//! Memory is allocated only for bytes that have actually been read, never for a length that the
+//! file declares.
 
 use std::io::{BufRead, ErrorKind};
 
@@ -17,9 +18,9 @@ pub(super) struct Input<R> {
     from: R,
     offset: u64,
     checksum: u64,
-    /// The bytes since [`keep`](Input::keep).
+    /// The bytes captured since the last call to [`keep`](Input::keep).
     kept: Vec<u8>,
-    /// Maximum number of further bytes to keep. `None` if nothing is kept, or there were too many.
+    /// How many more bytes may be captured. `None` if capturing is off or the limit was exceeded.
     room: Option<usize>,
 }
 
@@ -32,34 +33,35 @@ impl<R: BufRead> Input<R> {
         self.from
     }
 
-    /// Number of bytes that were read.
+    /// Returns the number of bytes read so far.
     pub(super) fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// The checksum of all bytes that were read.
+    /// Returns the checksum of all bytes read so far.
     pub(super) fn checksum(&self) -> u64 {
         self.checksum
     }
 
-    /// Keeps the next bytes until [`kept`](Input::kept) returns them, but at most `longest`.
+    /// Starts capturing up to `longest` bytes of input, to be retrieved with [`kept`](Input::kept).
     pub(super) fn keep(&mut self, longest: usize) {
         self.kept.clear();
         self.kept.shrink_to(SPARE_CAPACITY);
         self.room = Some(longest);
     }
 
-    /// Puts bytes before those that are kept.
+    /// Inserts `bytes` at the front of the capture buffer.
     pub(super) fn prepend(&mut self, bytes: &[u8]) {
         self.kept.splice(..0, bytes.iter().copied());
     }
 
-    /// The bytes that were read since [`keep`](Input::keep). `None` if there were too many.
+    /// Stops capturing and returns the bytes read since [`keep`](Input::keep), or `None` if they
+    /// exceeded the limit.
     pub(super) fn kept(&mut self) -> Option<&[u8]> {
         self.room.take().map(|_| self.kept.as_slice())
     }
 
-    /// Reads `length` bytes, and calls `each` with their parts.
+    /// Reads `length` bytes, passing them to `each` one buffer at a time.
     fn read(&mut self, length: u64, mut each: impl FnMut(&[u8])) -> Result<(), RdbError> {
         let mut left = length;
         while left > 0 {
@@ -115,7 +117,7 @@ impl<R: BufRead> Input<R> {
         }
     }
 
-    /// Reads the remaining bytes of a length.
+    /// Finishes reading an encoded length whose first byte has already been consumed.
     fn length_after(&mut self, first: u8, more: usize) -> Result<u64, RdbError> {
         let offset = self.offset;
         let mut bytes = [first; LONGEST_LENGTH];
@@ -127,8 +129,8 @@ impl<R: BufRead> Input<R> {
         self.begin_string()?.map_or(Ok(()), |length| self.pass(length))
     }
 
-    /// Reads the length of a string whose bytes follow as they are. If the string is compressed or
-    /// an integer, reads all of it and returns `None`.
+    /// Reads a string header and returns the length of the raw bytes that follow. A compressed or
+    /// integer-encoded string is consumed entirely and gives `None`.
     pub(super) fn begin_string(&mut self) -> Result<Option<u64>, RdbError> {
         let offset = self.offset;
         let first = self.byte()?;

@@ -1,4 +1,5 @@
-//! RDB files: the files that `SAVE` and `BGSAVE` of Redis and Valkey write, such as `dump.rdb`.
+//! Reads and writes RDB files such as `dump.rdb`, which Redis and Valkey produce with `SAVE` and
+//! `BGSAVE`.
 //!
 //! ```text
 //!  REDIS0011 │ settings │ libraries │ database, keys … │ database, keys … │ 255 │ CRC64
@@ -7,9 +8,12 @@
 //!  key   [252 deadline] │ [248 idle time] │ type │ name │ value
 //! ```
 //!
-//! Only one value at a time is in memory. The format does not contain the length of a value, so
-//! [`extent`] finds its end. Then the parser of `RESTORE` reads these bytes. Values that are too
-//! long, arrays, and the data of unknown modules are named and passed over: the caller decides on the loss.
+//! The reader holds only one value in memory at a time. Because the format does not record a
+//! value's length, [`extent`] first scans for the end of the value, and the `RESTORE` parser then
+//! decodes those bytes.
+//!
+//! Oversized values, arrays and the data of unknown modules are reported and skipped, so the caller
+//! can decide whether losing them is acceptable.
 
 mod extent;
 mod input;
@@ -44,13 +48,13 @@ pub use stream_pieces::Spool;
 pub use unsupported::Unsupported;
 pub use writer::RdbWriter;
 
-/// Opcodes. They have the place of a value's type.
+/// RDB opcodes, which appear where a value's type byte would otherwise be.
 mod opcode {
-    /// Redis 8.6: metadata of modules about the next key.
+    /// Module metadata attached to the next key (Redis 8.6).
     pub const KEY_METADATA: u8 = 243;
-    /// Valkey 9: slots that a node is receiving.
+    /// The slots that a cluster node is importing (Valkey 9).
     pub const SLOT_IMPORT: u8 = 243;
-    /// Redis 7.4: number of keys in a slot of a cluster.
+    /// The number of keys in a cluster slot (Redis 7.4).
     pub const SLOT: u8 = 244;
     pub const LIBRARY: u8 = 245;
     pub const MODULE: u8 = 247;
@@ -64,13 +68,13 @@ mod opcode {
     pub const END: u8 = 255;
 }
 
-/// The type of arrays, since Redis 8.8.
+/// The RDB type byte for arrays, which were introduced in Redis 8.8.
 const ARRAY: u8 = 28;
-/// Maximum length of the definitions of search indexes that are read, in bytes.
+/// Maximum number of bytes of search index definitions that the reader buffers.
 const MAX_SEARCH_DATA: usize = 16 << 20;
 /// Length of the header in bytes.
 const HEADER: usize = 9;
-/// The first version with a checksum at the end, that of Redis 2.6.
+/// The first RDB version that ends with a checksum (Redis 2.6).
 const FIRST_WITH_CHECKSUM: u16 = 5;
 
 /// Why the rest of an RDB file cannot be read.
@@ -86,25 +90,28 @@ pub enum RdbError {
     Checksum { offset: u64 },
     #[error("unknown type {number} at offset {offset}: corrupt, or written by a newer release")]
     Unknown { number: u8, offset: u64 },
-    /// The later writes are behind the RDB file, or in other files.
+    /// The file is the base of an append-only file, so later writes follow it or are in other
+    /// files.
     #[error("the beginning of an append-only file, without the later writes")]
     AppendOnly,
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// A part of an RDB file.
+/// A top-level item read from an RDB file.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Item {
     /// The next keys belong to the database with this number.
     Database(u64),
-    /// The code of a library of functions.
+    /// The source code of a function library.
     Library(Vec<u8>),
-    /// An index of the search module. It follows the libraries, which may have an older definition.
+    /// An index defined by Redis's search module. It is returned after the libraries, which may
+    /// contain an older definition of it.
     Index(IndexEntry),
     Entry(Box<Entry>),
-    /// Further elements of the last entry, if the reader has [pieces](RdbReader::in_pieces). Only the last
-    /// piece of a key has its deadline. The last piece of a stream has its counters, and no entries.
+    /// A continuation of the previous entry, when reading [in pieces](RdbReader::in_pieces). Only a
+    /// key's last piece carries its deadline. A stream's last piece contains its counters and no
+    /// entries.
     More(Box<Entry>),
     Unsupported(Unsupported),
 }
@@ -113,7 +120,7 @@ pub enum Item {
 pub struct Entry {
     pub key: Vec<u8>,
     pub value: Value,
-    /// In milliseconds since 1970.
+    /// The key's expiration time in Unix milliseconds, if it has one.
     pub expires_at: Option<u64>,
 }
 
@@ -127,10 +134,11 @@ pub enum Value {
     },
     /// A piece of a large value of a module type, as the commands that store it.
     Commands(Vec<Command>),
-    /// A value of a type that only Redis has, with its name, such as `array` or `TSDB-TYPE`.
+    /// A value whose type is not supported here. Holds the type name, such as `array` or
+    /// `TSDB-TYPE`.
     Unsupported(String),
     TooLong,
-    /// The value is malformed, but its end is known.
+    /// The value is malformed, but its end was found, so reading can continue.
     Malformed,
     /// The value was parsed, but breaks a rule of [`validity`].
     Invalid(Defect),
@@ -148,13 +156,13 @@ impl Value {
     }
 }
 
-/// Whether a file that begins with these bytes is an RDB file.
+/// Returns whether `start`, the first bytes of a file, is an RDB header.
 pub fn is_rdb_file(start: &[u8]) -> bool {
     dialect(start).is_some()
 }
 
-/// The dialect and the version of a file that begins with these bytes. Types and opcodes have the same
-/// meaning in all versions.
+/// Parses the dialect and version from the first bytes of an RDB file. Types and opcodes have the
+/// same meaning in all versions.
 fn dialect(start: &[u8]) -> Option<(Dialect, u16)> {
     let (dialect, version) = match start.strip_prefix(b"VALKEY") {
         Some(rest) => (Dialect::Valkey, rest.get(..3)?),
@@ -178,17 +186,19 @@ pub struct RdbReader<R> {
     memory: u64,
     role: Role,
     stream_database: u64,
-    /// Number of keys with metadata of modules. They are reported together, at the end.
+    /// Number of keys seen with module metadata, which are reported as one item at the end of the
+    /// file.
     keys_with_metadata: u64,
-    /// What the search module has written, if that was the last data of a module.
+    /// The raw data written by the search module, if it was the most recent module data in the
+    /// file.
     search_data: Option<Vec<u8>>,
-    /// The search indexes, until the libraries have ended.
+    /// Search indexes that are held back until all function libraries have been read.
     indexes: Vec<Item>,
-    /// Items that were read, and are returned next.
+    /// Items that have been parsed but not yet returned.
     queued: VecDeque<Item>,
-    /// Set if the reader has pieces.
+    /// Creates temporary files for large streams. It is set only when reading in pieces is enabled.
     create_spool: Option<Box<CreateSpool>>,
-    /// The collection whose next piece follows.
+    /// The unread remainder of a collection that is being returned in pieces.
     rest: Option<Rest>,
     rest_of_string: Option<RestOfString>,
     rest_of_body: Option<RestOfBody>,
@@ -196,21 +206,22 @@ pub struct RdbReader<R> {
     has_ended: bool,
 }
 
-/// Whether later writes follow in an append-only file.
+/// Whether the RDB file is read on its own or as the base of an append-only file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
-    /// They would be lost, so the RDB file is refused.
+    /// The file is read on its own. An AOF base file is rejected, because its later writes would be
+    /// lost.
     Alone,
-    /// The caller reads them.
+    /// The file is the base of an append-only file, whose later writes the caller reads.
     Base,
 }
 
 impl<R: BufRead> RdbReader<R> {
-    /// Reads the header. A value that takes more than `longest` bytes in the file is
-    /// [`TooLong`](Value::TooLong).
+    /// Opens an RDB file and reads its header. Values that occupy more than `longest` bytes in the
+    /// file are reported as [`TooLong`](Value::TooLong).
     ///
     /// # Errors
-    /// [`RdbError`].
+    /// Returns an [`RdbError`] if the header is unreadable or is not an RDB header.
     pub fn open(from: R, longest: usize) -> Result<RdbReader<R>, RdbError> {
         let mut input = Input::new(from);
         let header = input.array::<HEADER>()?;
@@ -237,24 +248,25 @@ impl<R: BufRead> RdbReader<R> {
         })
     }
 
-    /// Like [`open`](RdbReader::open), for the beginning of an append-only file. The caller reads the later
-    /// writes, which may be behind the RDB file in the same file.
+    /// Like [`open`](RdbReader::open), but for the RDB base of an append-only file. The caller must
+    /// read the later writes, which may follow in the same file.
     ///
     /// # Errors
-    /// [`RdbError`].
+    /// Returns an [`RdbError`] if the header is unreadable or is not an RDB header.
     pub fn open_base(from: R, longest: usize) -> Result<RdbReader<R>, RdbError> {
         Ok(RdbReader { role: Role::Base, ..RdbReader::open(from, longest)? })
     }
 
-    /// A value that needs more bytes of memory is [`TooLong`](Value::TooLong). Compressed elements
-    /// can take 2,000 times their length in the file.
+    /// Reports values that need more than `memory` bytes when decoded as
+    /// [`TooLong`](Value::TooLong). Compressed elements can expand to 2,000 times their size in the
+    /// file.
     pub fn within(self, memory: u64) -> RdbReader<R> {
         let longest = self.longest.min(usize::try_from(memory).unwrap_or(usize::MAX));
         RdbReader { memory, longest, ..self }
     }
 
-    /// A collection or a string that would be too long continues in [`Item::More`]. For each such stream, `create_spool`
-    /// provides an empty file.
+    /// Makes the reader return oversized collections and strings in pieces, using [`Item::More`].
+    /// `create_spool` must provide an empty temporary file for each oversized stream.
     pub fn in_pieces<S: Spool + 'static>(
         self,
         create_spool: impl Fn() -> io::Result<S> + Send + 'static,
@@ -263,34 +275,38 @@ impl<R: BufRead> RdbReader<R> {
         RdbReader { create_spool: Some(Box::new(create)), ..self }
     }
 
-    /// What follows the end of the RDB file.
+    /// Returns the underlying reader, for reading whatever follows the RDB data.
     pub fn into_rest(self) -> R {
         self.input.into_rest()
     }
 
-    /// The database of the commands that follow in a replication stream. A replica passes on the stream
-    /// of its primary, so it cannot begin with `SELECT`. Known once the first item was read.
+    /// Returns the database selected for the replication stream that follows the file. A replica
+    /// forwards its primary's stream unchanged, so it cannot insert an initial `SELECT`. The value
+    /// is available once the first item has been read.
     pub fn stream_database(&self) -> u64 {
         self.stream_database
     }
 
-    /// The names and other words in the [search indexes](Unsupported::SearchIndexes) that were just read. `None`
-    /// if they are too long. Their order and meaning depend on the release.
+    /// Returns the names and other strings in the unsupported
+    /// [search indexes](Unsupported::SearchIndexes) just read, or `None` if they are too long.
+    /// Their order and meaning depend on the Redis release.
     pub fn search_words(&self) -> Option<BTreeSet<Vec<u8>>> {
         let mut room = MAX_SEARCH_DATA;
         let mut take = |bytes| room.checked_sub(bytes).map(|left| room = left).is_some();
         module::words(Reader::charged(self.search_data.as_ref()?, MAX_SEARCH_DATA, &mut take))
     }
 
-    /// Number of bytes that were read.
+    /// Returns the number of bytes read so far.
     pub fn offset(&self) -> u64 {
         self.input.offset()
     }
 
-    /// The next item. `None` at the end, if the checksum matches or the version has none.
+    /// Reads the next item. Returns `None` at the end of the file, after verifying the checksum if
+    /// there is one.
     ///
     /// # Errors
-    /// [`RdbError`]. Nothing can be read after it.
+    /// Returns an [`RdbError`] if the file is unreadable or corrupt. The reader is unusable
+    /// afterwards.
     pub fn read(&mut self) -> Result<Option<Item>, RdbError> {
         if let Some(item) = self.queued.pop_front() {
             return Ok(Some(item));
@@ -363,7 +379,8 @@ impl<R: BufRead> RdbReader<R> {
         }
     }
 
-    /// Reads the data of a module that belongs to no key. Returns what a load would lose.
+    /// Reads module data that does not belong to a key. Returns a description of anything that
+    /// cannot be loaded.
     fn module_data(&mut self) -> Result<Option<Unsupported>, RdbError> {
         let id = self.input.length()?;
         pass(&[N, N], &mut self.input)?;
@@ -371,7 +388,8 @@ impl<R: BufRead> RdbReader<R> {
         let outline = module::pass(&mut self.input)?;
         let is_search = super::module::name(id) == unsupported::SEARCH_INDEXES;
         let kept = self.input.kept().filter(|_| is_search);
-        // Redis saves all indexes together. Further lists must not add up in memory.
+        // Decode only the first list of indexes, so that memory use stays bounded. Redis saves all
+        // indexes in one list.
         if self.indexes.is_empty()
             && let Some(indexes) = kept.and_then(|bytes| search::read(id, bytes))
         {
@@ -382,7 +400,7 @@ impl<R: BufRead> RdbReader<R> {
         Ok(outline.has_content.then(|| Unsupported::of_module(id, outline.first_number)))
     }
 
-    /// Reports each sum of unsupported data, and then checks the checksum.
+    /// Reports any accumulated count of unsupported data, and then verifies the checksum.
     fn read_end(&mut self) -> Result<Option<Item>, RdbError> {
         if let keys @ 1.. = std::mem::take(&mut self.keys_with_metadata) {
             return Ok(Some(Item::Unsupported(Unsupported::KeyMetadata(keys))));
@@ -432,7 +450,7 @@ impl<R: BufRead> RdbReader<R> {
         })
     }
 
-    /// Parses the bytes that the input has kept.
+    /// Parses and validates the value whose bytes the input has captured.
     fn kept_value(&mut self, parse: impl FnOnce(&mut Reader<'_>) -> Option<Object>) -> Value {
         let limits = (self.longest, self.memory);
         parse_kept(&mut self.input, limits, parse).map_or_else(Value::from, Value::validated)
@@ -447,7 +465,7 @@ impl<R: BufRead> RdbReader<R> {
         string.map(Cow::into_owned).ok_or(RdbError::Corrupt { offset })
     }
 
-    /// Reads a setting. Unknown ones have no effect on the keys.
+    /// Reads an auxiliary field. Unknown fields are ignored, because they do not affect the keys.
     fn setting(&mut self) -> Result<(), RdbError> {
         let name = self.string()?;
         let value = self.string()?;
@@ -465,7 +483,8 @@ impl<R: BufRead> RdbReader<R> {
             let offset = self.input.offset();
             return match self.input.byte() {
                 Err(RdbError::Truncated { .. }) => Ok(()),
-                // The version is corrupt, as there is a checksum.
+                // Trailing bytes mean that the file does have a checksum, so its version number
+                // must be corrupt.
                 Ok(_) => Err(RdbError::Corrupt { offset }),
                 Err(error) => Err(error),
             };
@@ -473,13 +492,13 @@ impl<R: BufRead> RdbReader<R> {
         let offset = self.input.offset();
         let expected = self.input.checksum();
         let checksum = u64::from_le_bytes(self.input.array()?);
-        // Redis writes 0 with `rdbchecksum no`.
+        // Redis writes a checksum of 0 when configured with `rdbchecksum no`.
         let matches = checksum == expected || checksum == 0;
         if matches { Ok(()) } else { Err(RdbError::Checksum { offset }) }
     }
 }
 
-/// Parses the bytes that `input` has kept, within the limits of a value.
+/// Parses the bytes that `input` has captured, enforcing the length and memory limits for a value.
 fn parse_kept<T>(
     input: &mut Input<impl BufRead>,
     (longest, mut room): (usize, u64),
@@ -487,7 +506,7 @@ fn parse_kept<T>(
 ) -> Result<T, Unparsed> {
     let bytes = input.kept().ok_or(Unparsed::TooLong)?;
     let mut take = |bytes| room.checked_sub(bytes as u64).map(|left| room = left).is_some();
-    // Compressed strings become longer.
+    // Double the length limit, because compressed strings expand when decoded.
     let mut reader = Reader::charged(bytes, longest.saturating_mul(2), &mut take);
     let parsed = parse(&mut reader);
     if reader.lacks_memory() { Err(Unparsed::TooLong) } else { parsed.ok_or(Unparsed::Malformed) }

@@ -1,4 +1,4 @@
-//! Finds the end of the data of a module, also if its type is unknown.
+//! Skips module data in an RDB file, even if the module type is unknown.
 
 use std::collections::BTreeSet;
 use std::io::BufRead;
@@ -8,16 +8,16 @@ use super::input::Input;
 use crate::rdb::module::{DOUBLE, END, FLOAT, SIGNED, STRING, UNSIGNED};
 use crate::rdb::string::Reader;
 
-/// What is known of the data of a module without the module.
+/// A summary of module data that can be determined without understanding its format.
 #[derive(Default)]
 pub(super) struct Outline {
-    /// The first part, if it is an integer.
+    /// The first field of the data, if it is an integer.
     pub first_number: Option<u64>,
-    /// Whether a part is not the integer 0. Modules without data write only counts of 0.
+    /// Whether any field differs from the integer 0. A module with no data writes only zero counts.
     pub has_content: bool,
 }
 
-/// The strings in a value that end with a zero byte, as those of C do, without that byte.
+/// Returns all NUL-terminated strings in a module value, without their terminators.
 pub(super) fn words(mut reader: Reader<'_>) -> Option<BTreeSet<Vec<u8>>> {
     let mut words = BTreeSet::new();
     loop {
@@ -31,7 +31,8 @@ pub(super) fn words(mut reader: Reader<'_>) -> Option<BTreeSet<Vec<u8>>> {
     }
 }
 
-/// Skips a value: each part follows the number of its kind, and a 0 ends the value.
+/// Skips a module value, in which each field is preceded by a type code and the code 0 marks the
+/// end.
 pub(super) fn pass<R: BufRead>(input: &mut Input<R>) -> Result<Outline, RdbError> {
     let mut outline = None;
     loop {

@@ -5,8 +5,8 @@
 //!                             └ Entry ┘   └ More ┘    └ More, with the deadline of the key
 //! ```
 //!
-//! Each piece is parsed as a value of its own. [Streams](super::stream_pieces) and
-//! [strings](super::string_pieces) have other pieces.
+//! Each piece is parsed as an independent value. [Streams](super::stream_pieces) and
+//! [strings](super::string_pieces) are split differently.
 
 use std::io::BufRead;
 
@@ -18,15 +18,17 @@ use crate::rdb::stream::Layout;
 use crate::rdb::string::LENGTH_64;
 use crate::validity::Defect;
 
-/// The first piece has at most this part of the longest value, and this part of its memory.
+/// The first piece of a value is limited to the maximum value length divided by this number.
 const PART_OF_LONGEST: u64 = 2;
 const PART_OF_MEMORY: u64 = 8;
-/// More than the memory of an element besides its bytes.
+/// Upper bound on the memory overhead of a decoded element, in bytes.
 const ELEMENT_MEMORY: u64 = 256;
-/// A later piece becomes an ordinary write, which must fit into a batch.
+/// The size limit for pieces after the first. Each becomes an ordinary write, which must fit in one
+/// batch.
 const LATER: Size = Size { bytes: 1 << 20, elements: 1000 };
 
-/// A piece ends with the element that reaches one of these.
+/// The byte and element limits of a piece, which ends with the first element that reaches either
+/// one.
 #[derive(Clone, Copy)]
 pub(super) struct Size {
     pub bytes: u64,
@@ -38,14 +40,15 @@ pub(super) struct Rest {
     key: Vec<u8>,
     expires_at: Option<u64>,
     kind: u8,
-    /// The bytes before the count.
+    /// The bytes that precede the element count in the file, which are prepended to every piece for
+    /// parsing.
     header: Vec<u8>,
     element: &'static [Part],
     count: u64,
 }
 
 impl<R: BufRead> RdbReader<R> {
-    /// Reads the first piece of a value with these parts. Usually that is all of it.
+    /// Reads the first piece of a value with the given layout. Usually this is the entire value.
     pub(super) fn first_piece(
         &mut self,
         (key, expires_at): (Vec<u8>, Option<u64>),
@@ -95,21 +98,24 @@ impl<R: BufRead> RdbReader<R> {
         self.input.prepend(&[&rest.header[..], &encoded(count)].concat());
         let value = self.kept_value(|reader| read::object(rest.kind, reader));
         if rest.count > 0 && matches!(value, Value::Object(_)) {
-            // With the deadline, the next piece could create an expired key again.
+            // Withhold the deadline until the last piece. Otherwise the key could expire midway and
+            // be recreated by the next piece.
             let entry = Entry { key: rest.key.clone(), value, expires_at: None };
             self.rest = Some(rest);
             return Ok(entry);
         }
-        // Callers skip an empty collection without an error, but here more elements follow.
+        // Callers silently skip empty collections, so report an empty piece as malformed if more
+        // elements follow.
         let is_empty_start = rest.count > 0 && value == Value::Invalid(Defect::Empty);
         let value = if is_empty_start { Value::Malformed } else { value };
-        // The pieces after a bad one are passed over.
+        // After an invalid piece, skip the rest of the value.
         (0..rest.count).try_for_each(|_| pass(rest.element, &mut self.input))?;
         Ok(Entry { key: rest.key, value, expires_at: rest.expires_at })
     }
 }
 
-/// Reads the elements of one piece, and subtracts them from `left`. Returns their number.
+/// Advances past one piece of elements, subtracts their number from `left`, and returns that
+/// number.
 pub(super) fn pass_piece(
     input: &mut Input<impl BufRead>,
     element: &[Part],
@@ -129,7 +135,7 @@ pub(super) fn pass_piece(
     Ok(count)
 }
 
-/// A count as the file has it.
+/// Encodes `count` as a 64-bit RDB length.
 pub(super) fn encoded(count: u64) -> Vec<u8> {
     [&[LENGTH_64][..], &count.to_be_bytes()].concat()
 }

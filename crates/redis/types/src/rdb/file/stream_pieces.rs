@@ -5,8 +5,9 @@
 //!  pieces   Entry: groups, producers │ More: entries │ … │ More: counters, and the deadline of the key
 //! ```
 //!
-//! Only `RESTORE` keeps all that groups and producers know, and it creates the key. So they must come first, and
-//! the nodes wait in a spool.
+//! Only `RESTORE` preserves the full state of consumer groups and producers, and it also creates
+//! the key, so that state must be the first piece. Because the file stores it last, the entry nodes
+//! are spooled to a temporary file until it has been read.
 
 use std::io::{BufRead, BufReader, Read, Seek, Write};
 
@@ -17,29 +18,30 @@ use super::{Entry, RdbError, RdbReader, Unparsed, Value, parse_kept};
 use crate::rdb::stream::{self, Layout};
 use crate::rdb::{Object, Stream, StreamEntries, read};
 
-/// A temporary file.
+/// A temporary file that buffers a large stream's nodes while the rest of the stream is read.
 pub trait Spool: Read + Write + Seek + Send {}
 
 impl<S: Read + Write + Seek + Send> Spool for S {}
 
 type Spooled = Input<BufReader<Box<dyn Spool>>>;
 
-/// The part of a stream that is not returned yet.
+/// The part of a large stream that has not yet been returned to the caller.
 pub(super) struct SpooledStream {
     key: Vec<u8>,
     expires_at: Option<u64>,
     nodes: Spooled,
     nodes_left: u64,
-    /// The piece that was read for the id of its first entry.
+    /// The first piece of entries, which was read early to obtain the stream's first ID.
     first: Option<StreamEntries>,
-    /// As the file states it.
+    /// Number of entries still expected, according to the count declared in the file.
     entries_left: u64,
-    /// The last piece.
+    /// The stream's counters, which are returned as the last piece.
     counters: Stream,
 }
 
 impl<R: BufRead> RdbReader<R> {
-    /// Reads a stream whose nodes are followed by the parts `state`. If the nodes have at most `size`, it is whole.
+    /// Reads a stream's first piece, or the whole stream if its nodes fit within `size`. `state` is
+    /// the layout of the data after the nodes.
     pub(super) fn first_stream_piece(
         &mut self,
         (key, expires_at): (Vec<u8>, Option<u64>),
@@ -87,7 +89,8 @@ impl<R: BufRead> RdbReader<R> {
         Ok(entry)
     }
 
-    /// Writes the kept nodes and the `left` further ones to a spool. `None` if one is too long.
+    /// Writes the captured nodes and the `left` remaining ones to a temporary file. Returns `None`
+    /// if a node is too long.
     fn spool_nodes(&mut self, mut left: u64) -> Result<Option<Spooled>, RdbError> {
         let mut spool = self.create_spool.as_ref().expect("the reader has pieces")()?;
         let size = self.later_size();

@@ -1,7 +1,8 @@
 //! Reads a string of any length, in pieces of bounded size.
 //!
-//! A sparse bitmap takes little memory in the store, but an RDB file has all of its bytes. Without
-//! pieces, a small server could not load the file that it has saved itself.
+//! A sparse bitmap takes little memory in the store, but an RDB file contains all of its bytes.
+//! Without reading it in pieces, a server with little memory could not load a file that it had
+//! saved itself.
 
 use std::io::BufRead;
 
@@ -18,8 +19,8 @@ pub(super) struct RestOfString {
 }
 
 impl<R: BufRead> RdbReader<R> {
-    /// Reads a string. If the reader has pieces, and the string is not compressed and has more than
-    /// `longest_whole` bytes, only its first piece is read.
+    /// Reads a string value. When reading in pieces is enabled, an uncompressed string longer than
+    /// `longest_whole` bytes yields only its first piece.
     pub(super) fn first_string_piece(
         &mut self,
         (key, expires_at): (Vec<u8>, Option<u64>),
@@ -52,7 +53,8 @@ impl<R: BufRead> RdbReader<R> {
         if offset == rest.length {
             return Ok(Entry { key: rest.key, value, expires_at: rest.expires_at });
         }
-        // With the deadline, the next piece could create an expired key again.
+        // Withhold the deadline until the last piece. Otherwise the key could expire midway and be
+        // recreated by the next piece.
         let entry = Entry { key: rest.key.clone(), value, expires_at: None };
         self.rest_of_string = Some(RestOfString { offset, ..rest });
         Ok(entry)

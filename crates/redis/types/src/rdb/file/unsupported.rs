@@ -1,24 +1,25 @@
-//! Data of an RDB file that is no key, and that only Redis or Valkey can use.
+//! Describes non-key data in an RDB file that only Redis or Valkey can load.
 
 use std::fmt;
 
 use crate::rdb::module;
 
-/// The type with which the search module of Redis writes its indexes, after their number.
+/// The module type name under which Redis's search module saves its index count and definitions.
 pub(super) const SEARCH_INDEXES: &str = "ft_index0";
 
-/// Data that a load would lose. The keys can be read without it.
+/// Data in an RDB file that would be lost by loading it here. The keys can still be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unsupported {
-    /// Search indexes whose encoding is unknown, with its version.
+    /// Search indexes saved in an unknown encoding version.
     SearchIndexes { count: u64, version: u16 },
-    /// A part of a search index. The index follows without it.
+    /// An unsupported feature of a search index. The index itself is still returned, without that
+    /// feature.
     PartOfIndex { index: Vec<u8>, part: &'static str },
-    /// Other data of a module, with the name of its type.
+    /// Unsupported module data, identified by its module type name.
     ModuleData(String),
-    /// What modules have attached to this number of keys.
+    /// Module metadata attached to keys. Holds the number of affected keys.
     KeyMetadata(u64),
-    /// A node of a Valkey cluster was receiving slots.
+    /// The file was saved while a Valkey cluster node was importing slots.
     SlotImport,
 }
 

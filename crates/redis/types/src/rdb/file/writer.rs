@@ -1,4 +1,5 @@
-//! Writes an RDB file that Redis or Valkey loads. Only one piece of a value is in memory at a time.
+//! Writes RDB files that Redis or Valkey can load, holding only one piece of a value in memory at a
+//! time.
 
 use std::io::{self, Write};
 
@@ -10,22 +11,22 @@ use crate::rdb::write::{Format, Outline};
 use crate::rdb::{DumpError, crc64, encode_functions, module, open};
 use crate::types::ValueType;
 
-/// Writes an RDB file from front to back.
+/// Writes an RDB file sequentially.
 pub struct RdbWriter<W> {
     to: W,
     format: Format,
     checksum: u64,
-    /// The next part, which is written at once.
+    /// Buffers the bytes for the next write to the output.
     part: Vec<u8>,
     lost_field_deadlines: u64,
     lost_producers: u64,
 }
 
 impl<W: Write> RdbWriter<W> {
-    /// Writes the header and settings, such as `ctime`.
+    /// Starts an RDB file by writing its header and auxiliary fields, such as `ctime`.
     ///
     /// # Errors
-    /// Those of `to`.
+    /// Fails if writing to `to` fails.
     pub fn begin(to: W, format: Format, settings: &[(&str, &str)]) -> io::Result<Self> {
         let part = format.header().to_vec();
         let mut writer =
@@ -39,21 +40,23 @@ impl<W: Write> RdbWriter<W> {
         Ok(writer)
     }
 
-    /// Number of fields so far whose deadline the format cannot represent.
+    /// Returns how many hash field deadlines have been dropped because the target format cannot
+    /// represent them.
     pub fn lost_field_deadlines(&self) -> u64 {
         self.lost_field_deadlines
     }
 
-    /// Number of streams so far whose idempotent producers the format cannot represent.
+    /// Returns how many streams have lost their idempotent producers because the target format
+    /// cannot represent them.
     pub fn lost_producers(&self) -> u64 {
         self.lost_producers
     }
 
-    /// Adds the entries of the catalog as libraries. They come before the databases. Redis 6
-    /// gets none.
+    /// Writes the catalog entries as function libraries, which must precede the databases. Nothing
+    /// is written for Redis 6.
     ///
     /// # Errors
-    /// Those of `to`.
+    /// Fails if the output cannot be written.
     pub fn catalog(&mut self, entries: &[catalog::Entry]) -> io::Result<()> {
         if self.format == Format::Redis6 {
             return Ok(());
@@ -64,10 +67,10 @@ impl<W: Write> RdbWriter<W> {
         self.write()
     }
 
-    /// Begins a database with about this number of keys.
+    /// Starts database `number`, with `keys` as an estimate of its key count.
     ///
     /// # Errors
-    /// Those of `to`.
+    /// Fails if the output cannot be written.
     pub fn database(&mut self, number: u64, keys: u64) -> io::Result<()> {
         self.part.push(opcode::DATABASE);
         write_length(&mut self.part, number);
@@ -77,10 +80,12 @@ impl<W: Write> RdbWriter<W> {
         self.write()
     }
 
-    /// Adds a key. Reads a large value twice, as its length precedes its elements.
+    /// Writes a key and its value. A large value is read twice, because its length must be written
+    /// before its elements.
     ///
     /// # Errors
-    /// Those of `to`, and of the reader of the key. Nothing was written if a collection is invalid.
+    /// Fails if the value cannot be read or the output cannot be written. If a collection is
+    /// invalid, nothing is written for it.
     pub fn key(&mut self, key: &Key<'_>) -> io::Result<()> {
         self.write_key(key).map_err(|error| with_key(&key.name, error))
     }
@@ -114,7 +119,8 @@ impl<W: Write> RdbWriter<W> {
                 outline.has_producers = state.as_ref().is_some_and(|it| it.has_producers());
                 for piece in large.pieces() {
                     outline.add(&piece?);
-                    // The target can show that the server is alive, or end the work.
+                    // The empty write gives the destination a chance to send a keep-alive or cancel
+                    // the dump.
                     let _ = self.to.write(&[])?;
                 }
                 self.begin_key(key, &outline);
@@ -144,10 +150,10 @@ impl<W: Write> RdbWriter<W> {
         write_string(&mut self.part, &key.name);
     }
 
-    /// Writes the end, and returns the target.
+    /// Writes the end marker and checksum, and returns the underlying writer.
     ///
     /// # Errors
-    /// Those of the target.
+    /// Fails if the output cannot be written.
     pub fn finish(mut self) -> io::Result<W> {
         self.part.push(opcode::END);
         self.write()?;

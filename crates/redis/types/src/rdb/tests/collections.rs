@@ -1,5 +1,5 @@
-//! Tests of collections: payloads that Redis 7.0.15 and 6.2.14 made, and older or newer ones that
-//! follow its source.
+//! Tests the RDB encoding of collections. The payloads were produced by Redis 7.0.15 and 6.2.14, or
+//! built by hand from the source of other releases.
 
 use proptest::prelude::*;
 
@@ -79,7 +79,7 @@ fn collections_of_redis_are_read() {
     );
 }
 
-/// A stream with three entries, and a group whose consumers have one or two of them.
+/// Returns a stream with three entries, all pending for the two consumers of one group.
 fn stream() -> Stream {
     let id = EntryId::new;
     let entry = |id, pairs: &[(&str, &str)]| {
@@ -118,7 +118,7 @@ fn stream() -> Stream {
     }
 }
 
-/// Redis 7.0 wrote the stream.
+/// The `DUMP` payload that Redis 7.0 produced for the sample stream.
 const STREAM: &str = "\
     130110000000000000000100000000000000014047470000001900030100010201816102816202000102010001000101\
     010201050102010001010181780282797903050100010401dfff020101856f7468657206f290eefe040601ff03050001\
@@ -172,12 +172,12 @@ fn streams_of_redis_7_2_are_read() {
     let mut body = encode(&Object::Stream(expected.clone()));
     body.truncate(body.len() - 10);
     body[0] = read::kind::STREAM_3;
-    // Before the number of pending entries of the only consumer.
+    // Insert the last active time just before the only consumer's pending entry count.
     body.splice(body.len() - 1..body.len() - 1, [0xff; 8]);
     assert_eq!(decode(&sealed(&body, 11), LONGEST), Ok(Object::Stream(expected)));
 }
 
-/// Their last field expires, and the one before does not.
+/// Each payload encodes the same hash, with one persistent field followed by one that expires.
 #[test]
 fn hashes_of_redis_7_4_are_read() {
     let field =
@@ -203,7 +203,7 @@ fn hashes_of_redis_7_4_are_read() {
 fn old_and_rare_forms_are_read() {
     let read = |body: &[u8]| decode(&sealed(body, 6), LONGEST);
     let zipmap = b"\x09\x0b\x01\x03foo\x03\0bar\xff\xff";
-    // The last byte is ignored, as it comes after the value.
+    // The last byte is ignored because it follows the end of the value.
     assert_eq!(read(zipmap), Ok(fields(&[("foo", "bar")])));
     let text = scores(&[("a", 2.5), ("b", f64::INFINITY), ("c", f64::NEG_INFINITY)]);
     assert_eq!(read(b"\x03\x03\x01a\x032.5\x01b\xfe\x01c\xff"), Ok(text));
@@ -233,7 +233,7 @@ fn impossible_collections_are_refused() {
     }
 }
 
-/// The node of a stream, with entries that share the name of their field.
+/// Builds a stream node whose entries all share one field name.
 fn node(name: &[u8], entries: u64) -> Vec<u8> {
     let mut node = listpack::empty();
     let count = entries as i64;
@@ -246,7 +246,7 @@ fn node(name: &[u8], entries: u64) -> Vec<u8> {
     node
 }
 
-/// Reads a payload with so much memory.
+/// Decodes a payload with a budget of `memory` bytes.
 fn decode_within(payload: &[u8], memory: usize) -> Result<Object, DumpError> {
     let mut left = memory;
     decode_charged(payload, 1 << 29, &mut |bytes| {
@@ -273,11 +273,12 @@ fn a_short_payload_needs_little_memory() {
         };
         assert_eq!(read.entries.len() as u64, entries);
     }
-    // Each new node would have the name.
+    // Splitting this node would copy the long field name into every new node, exceeding the budget.
     assert_eq!(stream(&[b'x'; 300_000], 50_000), Err(DumpError::Memory));
 }
 
-/// A list of zeros in a listpack. Each group of 3 compressed bytes has 132 of them.
+/// Builds a payload with a compressed listpack of zeros, where each 3-byte group expands to 132
+/// items.
 fn zeros(groups: usize) -> Vec<u8> {
     let length = 6 + 2 + 264 * groups + 1;
     let header = (length as u32).to_le_bytes();
@@ -311,15 +312,16 @@ fn each_part_of_a_stream_is_checked() {
     };
     assert!(changed(b"bob", b"bob"));
     for (from, to) in [
-        // Two consumers with the same name, and an entry that both own, or none.
+        // Test a duplicate consumer name, an entry owned by two consumers, and an entry owned by
+        // none.
         (&b"\x03eve"[..], &b"\x03bob"[..]),
         (b"\x01\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\0", b"\x01\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x01"),
         (b"\x01\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\0", b"\0"),
-        // The numbers of entries, of deleted ones, and of names; the end of the names.
+        // Corrupt the entry count, the deleted count, and the terminator after the field names.
         (b"\x19\0\x03\x01\0\x01", b"\x19\0\x02\x01\0\x01"),
         (b"\x19\0\x03\x01\0\x01", b"\x19\0\x03\x01\x01\x01"),
         (b"\x81b\x02\0\x01", b"\x81b\x02\x01\x01"),
-        // The number of items of an entry.
+        // Corrupt the count of listpack items at the end of an entry.
         (b"\x05\x01\x02\x01\0\x01\x01", b"\x04\x01\x02\x01\0\x01\x01"),
     ] {
         assert!(!changed(from, to), "{}", to.escape_ascii());

@@ -1,4 +1,5 @@
-//! The pieces in which a large stream stores a block, so that a change writes only one of them.
+//! Splits the blocks of a large stream into separately stored pieces, so that a change rewrites one
+//! small piece instead of a whole block.
 //!
 //! ```text
 //!  block          counts │ names │ a b c d e f g
@@ -11,12 +12,13 @@
 //!                 number of entries in earlier pieces │ their bytes
 //! ```
 //!
-//! A piece is a listpack with its own counts, so it is read and changed alone. Its entries have the
-//! same bytes as in the block. A whole block is a valid first piece. A piece whose entries are all
-//! deleted remains until its block is removed.
+//! Each piece is a listpack with its own counts and field names, so it can be read and modified
+//! independently. Its entries are encoded exactly as in the full block, and an unsplit block is
+//! itself a valid first piece. A piece whose entries are all deleted is kept until its block is
+//! removed.
 //!
-//! The key of a later piece is the id that follows the entry before it. So a reader that continues
-//! after an entry finds the next one in the first piece that it reads.
+//! Each piece after the first is keyed by the successor of the preceding entry's ID. A reader that
+//! resumes after some entry therefore finds the next entry in the first piece that it loads.
 
 use std::borrow::Cow;
 
@@ -24,23 +26,23 @@ use super::{Block, StreamId};
 use crate::listpack::{self, Item, Items};
 use crate::packing::{read_number, write_number};
 
-/// Bytes of entries in a full piece. `XADD` with exact trimming writes a full piece, half a piece
-/// and the state, which is below 1 KiB with this value.
+/// Target size in bytes of the entries in one piece. `XADD` with exact trimming writes a full
+/// piece, half a piece and the stream state, and this size keeps their total below 1 KiB.
 const PIECE: usize = 384;
-/// Typical bytes of an item besides its text, and of an entry besides its fields.
+/// Typical encoding overhead of one listpack item, in bytes.
 const ITEM_OVERHEAD: usize = 2;
 const ENTRY_OVERHEAD: usize = 10;
 /// Maximum length of a stored [`Origin`], in bytes.
 const LONGEST_ORIGIN: usize = 30;
 
-/// The place of a piece in its block. Deletions do not change it.
+/// The position of a piece within its block, which is unaffected by deletions.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Origin {
-    /// The first id of the block. The ids of entries are stored as differences from it.
+    /// The first ID of the block, relative to which entry IDs are delta-encoded.
     pub id: StreamId,
     /// Number of entries in earlier pieces, including deleted ones.
     pub entries: usize,
-    /// Their length.
+    /// Total length in bytes of the entries in earlier pieces.
     pub bytes: usize,
 }
 
@@ -62,7 +64,7 @@ impl Origin {
 }
 
 impl<'a> Block<'a> {
-    /// The piece that an element stores. `None` if the value is malformed.
+    /// Decodes a piece from the value of a stored element. Returns `None` if it is malformed.
     pub fn of_element(first_id: StreamId, value: impl Into<Cow<'a, [u8]>>) -> Option<Block<'a>> {
         let mut items = value.into();
         let (pack, rest) = listpack::split(&items)?;
@@ -75,7 +77,7 @@ impl<'a> Block<'a> {
         Some(Block { first_id, origin, items, is_changed: false })
     }
 
-    /// The value of its element.
+    /// Encodes this piece as the value of a stored element.
     pub fn into_element(self) -> Cow<'a, [u8]> {
         if self.begins_block() {
             return self.items;
@@ -90,7 +92,7 @@ impl<'a> Block<'a> {
         Cow::Owned(value)
     }
 
-    /// A copy with enough memory to become a full piece.
+    /// Returns an owned copy with enough capacity to grow into a full piece.
     pub fn copy_with_room(&self) -> Block<'static> {
         let mut items = Vec::with_capacity(self.items.len() + PIECE + LONGEST_ORIGIN);
         items.extend_from_slice(&self.items);
@@ -101,7 +103,7 @@ impl<'a> Block<'a> {
         Block { first_id: self.first_id, origin: self.origin, items, is_changed: self.is_changed }
     }
 
-    /// The first id of the block to which the piece belongs.
+    /// Returns the first ID of the block to which this piece belongs.
     pub fn block_id(&self) -> StreamId {
         self.origin.id
     }
@@ -110,7 +112,7 @@ impl<'a> Block<'a> {
         self.origin.id == self.first_id
     }
 
-    /// The bytes of its names, and those of its entries.
+    /// Returns the encoded shared field names and the encoded entries.
     fn sections(&self) -> (&[u8], &[u8]) {
         let mut items = Items::of(&self.items);
         items.pass(2);
@@ -120,12 +122,12 @@ impl<'a> Block<'a> {
         (section(names..entries), section(entries..self.items.len() - 1))
     }
 
-    /// Bytes of its entries, including the deleted ones.
+    /// Returns the total encoded length of the entries in bytes, including deleted ones.
     pub fn entries_length(&self) -> usize {
         self.sections().1.len()
     }
 
-    /// Whether an entry with these fields is added to this piece, and not to a new one.
+    /// Returns whether an entry with these fields fits in this piece, or needs a new one.
     pub(in crate::stream) fn piece_has_room(&self, fields: &[&[u8]]) -> bool {
         let (names, entries) = self.sections();
         let step = if self.has_names(fields) { 2 } else { 1 };
@@ -133,7 +135,7 @@ impl<'a> Block<'a> {
         entries.len() + texts.sum::<usize>() + ENTRY_OVERHEAD <= capacity(names)
     }
 
-    /// An empty piece that follows this one.
+    /// Creates an empty piece that continues the block after this one.
     pub(in crate::stream) fn next_piece(&self, first_id: StreamId) -> Block<'static> {
         let bytes = self.origin.bytes + self.entries_length();
         self.empty_piece(first_id, Origin { entries: self.entries_so_far(), bytes, ..self.origin })
@@ -148,14 +150,15 @@ impl<'a> Block<'a> {
         Block { first_id, origin, items: Cow::Owned(items), is_changed: true }
     }
 
-    /// Adds encoded entries, of which so many are live and deleted.
+    /// Appends already encoded entries, adding `live` and `deleted` to the counts.
     fn extend(&mut self, entries: &[u8], (live, deleted): (usize, usize)) {
         let old = self.counts();
         listpack::append_encoded(self.items.to_mut(), entries);
         self.set_counts(old.0.saturating_add(live), old.1.saturating_add(deleted));
     }
 
-    /// Adds the entries of the next piece. `None` if that piece does not follow this one.
+    /// Appends the entries of `next`. Returns `None` if it is not the piece that directly follows
+    /// this one.
     pub(in crate::stream) fn join(&mut self, next: &Block<'_>) -> Option<()> {
         let (names, entries) = next.sections();
         let follows = next.origin.id == self.origin.id
@@ -164,7 +167,7 @@ impl<'a> Block<'a> {
         follows.then(|| self.extend(entries, next.counts()))
     }
 
-    /// Calls `put` with the pieces in which it is stored.
+    /// Splits the block into pieces for storage and calls `put` for each.
     pub(in crate::stream) fn split<'s>(&'s self, mut put: impl FnMut(Block<'s>)) {
         let (names, bytes) = self.sections();
         let capacity = capacity(names);
@@ -173,7 +176,8 @@ impl<'a> Block<'a> {
         if !is_long || self.check().is_none_or(|ids| ids.are_reused) {
             return put(self.with_items(Cow::Borrowed(&self.items)));
         }
-        // After `XSETID`, later ids may be used again, so they must not become keys.
+        // Do not start a piece after the last live entry, because `XSETID` allows later IDs to be
+        // reused, so they must not become keys.
         let last_live = self.live_entries().last().map(|entry| entry.id);
         let mut piece = self.empty_piece(self.first_id, self.origin);
         let mut entries = self.entries();
@@ -194,7 +198,8 @@ impl<'a> Block<'a> {
     }
 }
 
-/// Bytes of entries in a full piece. Each piece repeats the names, so long names need long pieces.
+/// Returns how many bytes of entries a piece holds. Every piece repeats the field names, so long
+/// names call for larger pieces.
 fn capacity(names: &[u8]) -> usize {
     PIECE.max(names.len())
 }

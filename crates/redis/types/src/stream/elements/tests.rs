@@ -1,4 +1,4 @@
-//! Elements are read one by one, and written again.
+//! Tests loading individual elements of a large stream and writing them back.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ fn packed(stream: &Stream<'static>) -> Vec<u8> {
     bytes
 }
 
-/// Adds all pieces of a block.
+/// Loads all pieces of the block whose first ID is `millis-0`.
 fn load_block(part: &mut Stream<'static>, elements: &Elements, millis: u64) {
     let pieces = elements.iter().filter_map(|(suffix, value)| piece_of(suffix, value));
     for piece in pieces.filter(|piece| piece.block_id() == id(millis)) {
@@ -49,7 +49,8 @@ fn state(elements: &Elements) -> Stream<'static> {
     Stream::of_state(&elements[&ElementKey::State.suffix()]).unwrap()
 }
 
-/// 1000 entries in 10 blocks, and a group with a pending entry for each of its two consumers.
+/// Builds a stream of 1000 entries in 10 blocks, with a group whose two consumers have one pending
+/// entry each.
 fn stream() -> Stream<'static> {
     let mut stream = Stream::default();
     (1..=1000).for_each(|millis| stream.append(id(millis), &[b"f", b"v"]));
@@ -166,8 +167,8 @@ fn a_group_that_contains_its_consumers_is_refused() {
     let mut part = Stream::default();
     let state = ElementKey::State.suffix();
     part.insert(&state, &mut elements[&state].clone()).unwrap();
-    // The last id, the entries read, 2 consumers with their times, no pending entries, the
-    // generation, and the number of pending entries of each consumer.
+    // Build a group that embeds its consumers: last ID, entries read, two consumers with their
+    // timestamps, no pending entries, the generation, and each consumer's pending count.
     let mut old = listpack::empty();
     let name = |name: &'static [u8]| Item::of(name);
     let numbers = |numbers: &[i64]| numbers.iter().copied().map(Item::Integer).collect::<Vec<_>>();

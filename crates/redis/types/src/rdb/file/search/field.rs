@@ -1,4 +1,4 @@
-//! The fields of a saved index.
+//! Decodes the schema fields of a search index saved in an RDB file.
 //!
 //! ```text
 //!  name │ 0, or 1 and path │ kind │ flags │ place among the sortable fields │ options of the kind
@@ -14,7 +14,8 @@ const TAG: u64 = 0x8;
 const VECTOR: u64 = 0x10;
 const GEOSHAPE: u64 = 0x20;
 
-/// In an order that Redis accepts, as a definition may return to it.
+/// Field options and their flag bits. They are listed in an order that Redis accepts, because the
+/// definition may be sent back to Redis.
 const FLAGS: [(&str, u64); 7] = [
     ("NOSTEM", 0x2),
     ("WITHSUFFIXTRIE", 0x40),
@@ -25,22 +26,23 @@ const FLAGS: [(&str, u64); 7] = [
     ("NOINDEX", 0x4),
 ];
 const IS_PHONETIC: u64 = 0x8;
-/// Follows from the path.
+/// A flag that is implied by the field's path and therefore needs no option.
 const HAS_UNORDERED_VALUES: u64 = 0x80;
-/// Tags have flags of their own.
+/// The case sensitivity bit in the separate flags word of a tag field.
 const IS_CASE_SENSITIVE: u64 = 0x1;
 
 const FLAT: u64 = 0;
 const HNSW: u64 = 1;
-/// A buffer in front of another algorithm.
+/// A tiered vector index, which puts a buffer in front of another algorithm.
 const TIERED: u64 = 2;
-/// Redis saves this `EF_RUNTIME` if none was given. The graphs here have their own default.
+/// The `EF_RUNTIME` that Redis saves when none was specified. It is omitted on import so that this
+/// server's own default applies.
 const DEFAULT_EFFORT: u64 = 10;
 
 pub(super) struct Field {
     kind: u64,
     flags: u64,
-    /// Never empty.
+    /// The `FT.CREATE` arguments that define this field. Never empty.
     words: Words,
 }
 
@@ -49,7 +51,8 @@ impl Field {
         self.flags & IS_PHONETIC != 0
     }
 
-    /// Whether a word after this field could be taken for one of its options.
+    /// Returns whether `word` would be mistaken for one of this field's options if it followed the
+    /// field.
     fn may_take(&self, word: &[u8]) -> bool {
         let own: &[&str] = match self.kind {
             TEXT => &["WEIGHT", "PHONETIC"],
@@ -61,7 +64,7 @@ impl Field {
     }
 }
 
-/// `SCHEMA`, and the words of all fields.
+/// Builds the `SCHEMA` clause of `FT.CREATE` from the given fields.
 pub(super) fn schema(fields: Vec<Field>) -> Words {
     let mut words = vec![Vec::from("SCHEMA")];
     let mut fields = fields.into_iter().peekable();
@@ -69,7 +72,8 @@ pub(super) fn schema(fields: Vec<Field>) -> Words {
         let is_ambiguous = fields.peek().is_some_and(|next| field.may_take(&next.words[0]));
         words.extend(field.words);
         if is_ambiguous {
-            // The form in which `FT.ALTER` stores such a field.
+            // Separate an ambiguous field name with `SCHEMA ADD`, which is also how `FT.ALTER`
+            // stores it.
             words.extend(["SCHEMA", "ADD"].map(Vec::from));
         }
     }
@@ -114,7 +118,8 @@ fn tag(from: &mut ModuleReader<'_, '_>) -> Option<Words> {
     Some(words)
 }
 
-/// The encoding lacks `EPSILON`: Redis, too, continues with the default.
+/// Reads the options of a vector field. `EPSILON` is not saved, so it reverts to the default, as it
+/// does in Redis.
 fn vector(from: &mut ModuleReader<'_, '_>) -> Option<Words> {
     let number = |name: &str, value: u64| [Vec::from(name), value.to_string().into()];
     let _bytes = from.unsigned()?;

@@ -1,11 +1,11 @@
-//! Turns the index definitions that the search module of Redis saves into arguments of `FT.CREATE`.
+//! Converts the index definitions saved by Redis's search module into `FT.CREATE` arguments.
 //!
 //! ```text
 //!  count │ index │ index │ …
 //!  index   name │ flags │ count, field … │ rule │ [stop words] │ [synonyms] │ lifetime │ aliases
 //! ```
 //!
-//! The files have no indexed data: Redis, too, builds its indexes from the keys.
+//! RDB files contain only the definitions, because Redis also rebuilds its indexes from the keys.
 
 mod field;
 
@@ -14,11 +14,12 @@ use crate::catalog::IndexEntry;
 use crate::rdb::module::ModuleReader;
 use crate::rdb::string::Reader;
 
-/// The encoding of Redis Stack 7.2 and 7.4. Others are refused, as no test has a file with them.
+/// The index encoding version of Redis Stack 7.2 and 7.4. Other versions are rejected, because no
+/// test file covers them.
 const VERSION: u16 = 23;
 /// Maximum memory of all decoded definitions, in bytes.
 const MAX_MEMORY: usize = 64 << 20;
-/// Estimated memory of an element of a list, such as a field with its words, in bytes.
+/// Estimated memory in bytes for one decoded list element, such as a field with its arguments.
 const ELEMENT_BYTES: usize = 256;
 
 const HAS_OFFSETS: u64 = 0x1;
@@ -29,18 +30,19 @@ const HAS_BYTE_OFFSETS: u64 = 0x40;
 const IS_WIDE: u64 = 0x80;
 const HAS_SYNONYMS: u64 = 0x100;
 const IS_TEMPORARY: u64 = 0x200;
-/// The unnamed flags repeat what the fields say, or concern only the first scan of the keys.
+/// The mask of all recognized index flags. Those without a named constant either duplicate field
+/// properties or affect only the initial key scan.
 const KNOWN_FLAGS: u64 = 0xf_ffff;
 
-/// In the order of their numbers.
+/// The language names, in the order of their numeric codes in the RDB encoding.
 const LANGUAGES: &str = "english arabic basque catalan chinese danish dutch finnish french german \
     greek hindi hungarian italian indonesian irish lithuanian nepali norwegian portuguese romanian \
     russian spanish swedish tamil turkish armenian serbian yiddish";
 
 type Words = Vec<Vec<u8>>;
 
-/// The indexes in the data of the module type `id`, and what they lose. `None` if the encoding is
-/// unknown.
+/// Decodes the indexes in the data of module type `id`, along with any unsupported features they
+/// use. Returns `None` if the encoding is unknown.
 pub(super) fn read(id: u64, bytes: &[u8]) -> Option<Vec<Item>> {
     let mut room = MAX_MEMORY;
     let mut take = |bytes| room.checked_sub(bytes).map(|left| room = left).is_some();
@@ -88,7 +90,7 @@ fn index(from: &mut ModuleReader<'_, '_>) -> Option<Vec<Item>> {
     Some(items)
 }
 
-/// The options that select the keys, and give them a language and a score.
+/// Reads the options that select which keys are indexed and determine their language and score.
 fn rule(from: &mut ModuleReader<'_, '_>) -> Option<Words> {
     let mut words = vec!["ON".into(), text(from)?];
     words.extend(counted("PREFIX", list(from, text)?));
@@ -110,12 +112,12 @@ fn list<T>(
     (0..from.unsigned()?).map(|_| from.charge(ELEMENT_BYTES).and_then(|()| element(from))).collect()
 }
 
-/// Reads a string that ends with a zero byte.
+/// Reads a NUL-terminated string and strips the terminator.
 fn text(from: &mut ModuleReader<'_, '_>) -> Option<Vec<u8>> {
     from.string()?.strip_suffix(b"\0").map(Vec::from)
 }
 
-/// Reads a number, and returns the name at that place.
+/// Reads an enum index and returns the corresponding entry of the space-separated `names`.
 fn one_of(names: &str, from: &mut ModuleReader<'_, '_>) -> Option<Vec<u8>> {
     names.split(' ').nth(usize::try_from(from.unsigned()?).ok()?).map(Vec::from)
 }
